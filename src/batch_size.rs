@@ -55,6 +55,10 @@ pub const AUDIT_PAGE_RECORDS: BatchSize = BatchSize::items(256);
 pub const DU_STEPS: BatchSize = BatchSize::items(8192);
 /// The most keys that the status page visits for a page of a listing, including deleted keys.
 pub const STATUS_PAGE_STEPS: BatchSize = BatchSize::items(20_000);
+/// The most keys that a page of `/kv` visits, including deleted keys.
+pub const KV_PAGE_STEPS: BatchSize = BatchSize::items(20_000);
+/// The size of the keys and values at which such a page is complete.
+pub const KV_PAGE_BYTES: BatchSize = BatchSize::bytes(1 << 20);
 /// The most keys that one event-loop iteration writes or visits for a command.
 pub const COMMAND_SLICE_KEYS: BatchSize = BatchSize::items(8192);
 

@@ -13,8 +13,8 @@ use serde_json::json;
 use super::admin::client::{self as clients, ClientCommand};
 use super::admin::{audit, du, health, log_level, member, probe, status, token, top, ui};
 use super::console::flags::needs_ca;
-use super::console::{ClientFlags, Failure, Output, Result, ValueSyntax, permissions};
-use super::keys::{delete, get, history, jsonl, lease, put, scan, txn, undelete, watch};
+use super::console::{ClientFlags, Failure, OutageWait, Output, Result, ValueSyntax, permissions};
+use super::keys::{apply, delete, get, history, jsonl, lease, put, scan, txn, undelete, watch};
 use crate::client::{Client, Error};
 use crate::config::REVISION;
 use crate::task::LocalBoxed;
@@ -112,8 +112,8 @@ pub(super) enum DataCommand {
     /// Watch a key, prefix or range for changes
     ///
     /// Prints one tab-separated line per change: revision, `put` or `del`, key and value. Runs
-    /// until Ctrl-C, and resumes automatically after node failures and restarts without missing a
-    /// change.
+    /// until Ctrl-C, waits for a cluster that is down, and resumes automatically after node
+    /// failures and restarts without missing a change.
     ///
     /// With a COMMAND, runs it once per change, in order, instead of printing. It receives the
     /// value on standard input, and the environment variables WATCH_KIND, WATCH_KEY, WATCH_REVISION
@@ -187,7 +187,18 @@ pub(super) enum DataCommand {
     ///
     /// The node returns to its configured log level afterwards. Requires the admin role.
     LogLevel(log_level::LogLevelArgs),
-    /// Export keys and values as JSON lines
+    /// Make the keys under a prefix equal to a directory, an export or their own past
+    ///
+    /// Shows a diff, asks for confirmation unless --yes is given, and writes all changes in one
+    /// revision. In a directory, each file is a key, and .git is skipped. Keys with a lease are
+    /// never written or deleted.
+    ///
+    /// If a key has changed since the diff, writes nothing and exits with code 8.
+    Apply(apply::ApplyArgs),
+    /// Export keys and values as JSON lines, or as the files of a directory
+    ///
+    /// With --dir, all files are replaced at once, and DIR has the layout of a Kubernetes ConfigMap
+    /// volume: each name is a link into DIR/..data. If the prefix has no keys, DIR keeps its files.
     Export(jsonl::ExportArgs),
     /// Import keys and values from JSON lines
     ///
@@ -230,6 +241,15 @@ impl DataCommand {
         }
     }
 
+    /// How long the command waits if the cluster is down at its start.
+    pub(super) fn outage_wait(&self) -> OutageWait {
+        match self {
+            DataCommand::Watch(_) => OutageWait::unlimited(),
+            DataCommand::Export(args) if args.is_watch() => OutageWait::unlimited(),
+            _ => OutageWait::none(),
+        }
+    }
+
     /// Whether a single node serves the command without a quorum, as it does a `--local` read.
     pub(super) fn is_local(&self) -> bool {
         match self {
@@ -242,10 +262,10 @@ impl DataCommand {
 
     /// Whether the command sends only a few requests, and receives no long stream.
     pub(super) fn is_brief(&self) -> bool {
-        use DataCommand::{Export, History, Import, Scan, Ui, Undelete, Watch};
+        use DataCommand::{Apply, Export, History, Import, Scan, Ui, Undelete, Watch};
         match self {
             Scan(args) => args.count || args.limit.is_some_and(|it| (1..=1000).contains(&it)),
-            Export(_) | Import(_) | Undelete(_) | History(_) | Watch(_) | Ui(_) => false,
+            Apply(_) | Export(_) | Import(_) | Undelete(_) | History(_) | Watch(_) | Ui(_) => false,
             _ => true,
         }
     }
@@ -269,6 +289,7 @@ impl DataCommand {
             | DataCommand::Client(ClientCommand::List) => true,
             DataCommand::Txn(args) => args.dry_run,
             DataCommand::Import(args) => args.dry_run,
+            DataCommand::Apply(args) => args.dry_run,
             DataCommand::Lease(command) => command.reads(),
             _ => false,
         }
@@ -325,7 +346,8 @@ impl DataCommand {
                 DataCommand::Client(command) => clients::run(&command, client, output).await,
                 DataCommand::Transfer { name } => member::transfer(&name, client, output).await,
                 DataCommand::LogLevel(args) => log_level::run(&args, client, output).await,
-                DataCommand::Export(args) => jsonl::export(args, client, output).await,
+                DataCommand::Apply(args) => apply::run(args, client, flags, output).await,
+                DataCommand::Export(args) => jsonl::export(args, client, flags, output).await,
                 DataCommand::Import(args) => jsonl::import(args, client, flags, output).await,
                 DataCommand::Status(status) => status::run(&status, client, flags, output).await,
                 DataCommand::Top(args) => top::run(args, client, output).await,

@@ -108,6 +108,16 @@ enum Command {
 enum ClientCommand {
     #[command(flatten)]
     Data(DataCommand),
+    /// Edit the value of a key
+    ///
+    /// Opens the value in the editor that VISUAL or EDITOR names, or else in vi. The editor must
+    /// not return before its file is closed, so use `code --wait` rather than `code`. A key that
+    /// does not exist is created, and a key with a lease keeps it. If the value had no final line
+    /// break, one that the editor adds is removed.
+    ///
+    /// Prints the revision of the write. If the key has changed in the meantime, writes nothing and
+    /// exits with code 8. After any failure, the message names the file that holds the edit.
+    Edit(keys::edit::EditArgs),
     /// Run a command under a distributed lock
     ///
     /// Waiters acquire the lock in the order of their arrival. COMMAND receives the lock's name,
@@ -132,9 +142,14 @@ enum ClientCommand {
     Elect(keys::lock::ElectArgs),
     /// Keep a key alive while a command runs
     ///
-    /// Writes the key with a lease, runs COMMAND, and deletes the key when COMMAND has exited. If
-    /// the lease expires during an outage, or the key is deleted, COMMAND keeps running and the key
-    /// is written again. Signals and the exit code are passed on as by `lock`.
+    /// Writes the key with a lease, runs COMMAND, and deletes the key when COMMAND has exited. With
+    /// --check, the key exists only while the check passes. If the lease expires during an outage,
+    /// or the key is deleted, COMMAND keeps running and the key is written again. Only the first
+    /// write replaces another client's value.
+    ///
+    /// On SIGTERM, SIGINT or SIGQUIT, deletes the key before COMMAND receives the signal. Signals
+    /// and the exit code are otherwise passed on as by `lock`. If the cluster is down, COMMAND
+    /// starts once it is available.
     ///
     /// Without a COMMAND, prints the revision and keeps the key until Ctrl-C.
     Register(keys::register::RegisterArgs),
@@ -192,7 +207,7 @@ pub fn main() -> ExitCode {
         Command::Login(args) => admin::login::run(&args),
         Command::Context(args) => admin::context::run(args),
         Command::Client(command) => match run_client_command(command, &matches) {
-            Ok(code) => return ExitCode::from(code),
+            Ok(code) => return exit(code),
             Err(failure) => Err(failure),
         },
         Command::Log(command) => host::log::run(&command),
@@ -210,8 +225,17 @@ pub fn main() -> ExitCode {
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(),
+        Err(failure) => {
+            let _ = failure.report();
+            exit(console::with_signal(failure.code()))
+        }
     }
+}
+
+/// Exits with `code`, or by the signal that has ended the command or its job.
+fn exit(code: u8) -> ExitCode {
+    console::reraise(code);
+    ExitCode::from(code)
 }
 
 /// Checks resource limits and environment variables before any command runs. Returns warnings.
@@ -343,14 +367,19 @@ fn run_client_command(command: ClientCommand, matches: &ArgMatches) -> Result<u8
     };
     flags.is_brief = matches!(&command, ClientCommand::Data(command) if command.is_brief());
     match command {
-        ClientCommand::Data(DataCommand::Status(args)) => admin::standby::status(&args, &flags)?,
+        ClientCommand::Data(DataCommand::Status(args)) => {
+            admin::standby::status(&args, &flags)?;
+            return Ok(console::stop_code());
+        }
         ClientCommand::Data(command) => {
             command.check()?;
             // A local read must be served by one of the given endpoints, not by another member.
             let is_local = command.is_local();
+            let flags = flags.waiting(command.outage_wait());
             flags.with_client(is_local, async |client, output| {
                 command.run(client, &flags, output).await
             })?;
+            return Ok(console::stop_code());
         }
         ClientCommand::Bench(args) => {
             host::build::warn_if_unoptimized();
@@ -359,6 +388,7 @@ fn run_client_command(command: ClientCommand, matches: &ArgMatches) -> Result<u8
         ClientCommand::Migrate(command) => admin::migrate::run(&command, &flags, etcd::check::run)?,
         ClientCommand::Debug(args) => admin::debug::run(&args, &flags)?,
         ClientCommand::Ca(command) => admin::ca::run(&command, &flags)?,
+        ClientCommand::Edit(args) => keys::edit::run(&args, &flags)?,
         ClientCommand::Lock(args) => return keys::lock::lock(args, &flags),
         ClientCommand::Elect(args) => return keys::lock::elect(args, &flags),
         ClientCommand::Register(args) => return keys::register::run(args, &flags),

@@ -72,6 +72,8 @@ pub const LEASES_MAX: usize = 1 << 20;
 pub const LEASE_TTL_S_MIN: u64 = 2;
 /// Maximum lease TTL in seconds, about 285 years.
 pub const LEASE_TTL_S_MAX: u64 = 9_000_000_000;
+/// Maximum TTL that a command or a URL may specify: 100 years.
+pub const USER_TTL_S_MAX: u64 = 100 * 31_557_600;
 /// How often the remaining TTL of a lease without keep-alives is checkpointed. A leader change
 /// extends a lease by at most this much.
 pub const LEASE_CHECKPOINT_MS: u64 = 60_000;

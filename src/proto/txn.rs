@@ -176,13 +176,16 @@ pub enum Operand<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TxnError {
     /// A branch has too many steps, or a step has too many comparisons.
-    #[error("a transaction branch is limited to {max} steps or conditions")]
+    #[error("a transaction branch is limited to {max} steps or conditions (txn_max)")]
     TooMany {
         /// The limit per branch.
         max: usize,
     },
     /// The total number of steps and comparisons is too large.
-    #[error("a transaction is limited to {max} operations, including nested ones")]
+    #[error(
+        "a transaction is limited to {max} operations, including nested ones \
+         ({TXN_TOTAL_FACTOR} times txn_max)"
+    )]
     TooManyTotal {
         /// The limit per transaction.
         max: usize,

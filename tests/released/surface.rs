@@ -199,6 +199,7 @@ const JSON_COMMANDS: &[&str] = &[
     "log-level n1 debug --for 1m",
     "export keys.jsonl --overwrite",
     "import keys.jsonl",
+    "apply --at 5 --from-prefix one/ --prefix two/ --yes",
     "snapshot save cluster.snap --overwrite",
     "snapshot inspect cluster.snap",
     "bench put --duration 100ms --warmup 10ms --keys 10 --clients 1 --conns 1",

@@ -86,7 +86,21 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
             "migration",
         ],
     ),
-    ("config", &["raft", "disk", "diagnostics", "proto", "pki", "wal", "backup", "tls", "server"]),
+    (
+        "config",
+        &[
+            "text.rs",
+            "raft",
+            "disk",
+            "diagnostics",
+            "proto",
+            "pki",
+            "wal",
+            "backup",
+            "tls",
+            "server",
+        ],
+    ),
     (
         "startup",
         &[

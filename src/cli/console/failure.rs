@@ -22,8 +22,8 @@ pub const EXIT_CODES: [(u8, &str); 15] = [
     (0, "success, or a node or cluster was shut down on request"),
     (
         1,
-        "a key or lease was not found; `log verify` found corruption; or a node, or every node of \
-         a local cluster, exited with an error",
+        "a key or lease was not found; `apply --dry-run` found differences; `log verify` found \
+         corruption; or a node, or every node of a local cluster, exited with an error",
     ),
     (2, "invalid command line, file, certificate, port, value or output; nothing was changed"),
     (3, "no node responded in time, or there is no quorum; nothing was changed"),
@@ -89,6 +89,9 @@ pub(crate) enum Failure {
     /// A requested key does not exist. No further message is printed.
     #[error("not found")]
     NotFound,
+    /// A dry run has found differences, and has printed them.
+    #[error("there are differences")]
+    Differs,
     /// A transaction's conditions were not met. The output already shows this.
     #[error("the conditions were not met")]
     ConditionFailed,
@@ -239,6 +242,11 @@ impl Failure {
             Failure::Client(error) if matches!(error.denial(), Some(Denial::Role(_))) => {
                 Failure::refused(format!("{error}: the node's QUICRAFT_ETCD_ROLE sets this role"))
             }
+            Failure::Client(Error::Invalid { reason }) => {
+                let rename = |text: String, key| text.replace(key, Mode::EtcdFlags.setting(key));
+                Error::Invalid { reason: ["txn_max", "value_max"].into_iter().fold(reason, rename) }
+                    .into()
+            }
             Failure::At { location, cause, rest } => {
                 Failure::At { location, cause: Box::new(cause.for_etcd_flags()), rest }
             }
@@ -278,7 +286,7 @@ impl Failure {
     pub(crate) fn exit(&self) -> Exit {
         match self {
             Failure::OutputClosed => Exit::SUCCESS,
-            Failure::NotFound => Exit::FAILED,
+            Failure::NotFound | Failure::Differs => Exit::FAILED,
             Failure::Output(_) => Exit::USAGE,
             Failure::Client(error) | Failure::Rows { error, .. } => client_code(error),
             Failure::Connect(detailed) => client_code(&detailed.error),
@@ -292,7 +300,10 @@ impl Failure {
 
     /// Whether the failure only sets the exit code and prints no message.
     fn is_silent(&self) -> bool {
-        matches!(self, Failure::NotFound | Failure::ConditionFailed | Failure::OutputClosed)
+        matches!(
+            self,
+            Failure::NotFound | Failure::Differs | Failure::ConditionFailed | Failure::OutputClosed
+        )
     }
 
     /// Prints the message on standard error and returns the exit code.

@@ -21,6 +21,7 @@ use super::contexts::{Context, Contexts};
 pub(crate) use super::etcd_flags::is_etcdctl_configured;
 use super::etcd_flags::{EtcdFlags, variable};
 use super::failure::{Failure, Result};
+use super::outage::OutageWait;
 use super::output::{Format, Output, terminal_text};
 use super::parent::{Parent, Variables};
 use super::tasks::runtime;
@@ -48,6 +49,7 @@ pub(crate) struct ClientFlags {
     etcd: EtcdFlags,
     /// Whether the command moves too little data to gain from larger datagrams.
     pub(crate) is_brief: bool,
+    pub(crate) outage_wait: OutageWait,
 }
 
 impl Args for ClientFlags {
@@ -84,7 +86,8 @@ impl ClientFlags {
         work: impl AsyncFnOnce(&Client, &Output) -> Result<T>,
     ) -> Result<T> {
         runtime()?.block_on(async {
-            let client = self.connect(pinned).await?;
+            let connect = async || self.connect(pinned).await;
+            let client = self.outage_wait.retry_until_signal(connect).await?;
             let output = Output::stdout(self.output);
             let work: LocalBoxed<'_, _> = Box::pin(work(&client, &output));
             let done = match work.await {
@@ -97,6 +100,11 @@ impl ClientFlags {
             client.close().await;
             done
         })
+    }
+
+    /// The same flags, for a command that waits for a cluster that is down.
+    pub(crate) fn waiting(&self, outage_wait: OutageWait) -> ClientFlags {
+        ClientFlags { outage_wait, ..self.clone() }
     }
 
     fn connect(&self, pinned: bool) -> LocalBoxed<'_, Result<Client>> {
@@ -325,6 +333,11 @@ pub(crate) fn has_etcd_flags(client: &Client) -> bool {
     Mode::of(client.members().iter()) == Mode::EtcdFlags
 }
 
+/// The name under which the operator of the client's cluster knows a setting.
+pub(crate) fn setting_name<'a>(client: &Client, key: &'a str) -> &'a str {
+    Mode::of(client.members().iter()).setting(key)
+}
+
 /// The failure of a command that manages certificates or join tokens through the etcd port.
 pub(crate) fn needs_ca() -> Failure {
     Failure::usage(
@@ -378,6 +391,7 @@ mod tests {
             output: Format::Text,
             etcd: EtcdFlags::default(),
             is_brief: false,
+            outage_wait: OutageWait::none(),
         };
         let text = flags.builder().unwrap_err().to_string();
         assert!(

@@ -27,6 +27,13 @@ impl Leased {
         skips
     }
 
+    /// Like [`Leased::report`], for a command that has no `--leased` flag.
+    pub(crate) fn report_without_flag(&self) {
+        if self.skipped > 0 {
+            eprint_line(format_args!("skipped {} with a lease", keys(self.skipped)));
+        }
+    }
+
     /// Prints the number of skipped keys on standard error, unless it is zero.
     pub(crate) fn report(&self) {
         if self.skipped > 0 {

@@ -14,6 +14,7 @@ mod leased;
 pub(super) mod man;
 pub(super) mod manual;
 mod node_flags;
+mod outage;
 mod output;
 pub(super) mod overview;
 pub(crate) mod parent;
@@ -39,12 +40,15 @@ pub(super) use self::failure::{Exit, Failure, Result, one_line};
 pub(super) use self::flags::ClientFlags;
 pub(super) use self::leased::Leased;
 pub(super) use self::node_flags::NodeFlags;
+pub(super) use self::outage::OutageWait;
 pub(super) use self::output::{
     Format, JsonBytes, Output, bytes_of, counted, human_bytes, json_bytes, json_value, keys,
-    print_bytes, print_line, print_update, push_field, terminal_text,
+    print_bytes, print_line, print_update, push_field, terminal_document, terminal_text,
 };
 pub(super) use self::progress::{retry_warnings, with_progress};
-pub(super) use self::signals::{SIGNAL_DEBOUNCE, Signals, block_stop_signals, terminate_by};
+pub(super) use self::signals::{
+    SIGNAL_DEBOUNCE, Signals, block_stop_signals, reraise, stop_code, terminate_by, with_signal,
+};
 pub(super) use self::stderr::eprint_line;
 pub(super) use self::table::{Column, table, terminal_width, wrap};
 pub(super) use self::target::{Target, write_text};

@@ -10,8 +10,8 @@ const GROUPS: &[(&str, &[&str])] = &[
     (
         "Keys",
         &[
-            "put", "get", "del", "append", "scan", "txn", "watch", "history", "undelete",
-            "compact", "shell",
+            "put", "get", "del", "append", "edit", "scan", "txn", "apply", "watch", "history",
+            "undelete", "compact", "shell",
         ],
     ),
     ("Coordination", &["lease", "lock", "elect", "register"]),

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{IsTerminal, Seek, SeekFrom};
-use std::os::unix::ffi::OsStringExt;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -24,11 +24,13 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 pub(super) use self::line::{Line, parse};
+use super::export_dir::{DirectoryArgs, DirectoryExport};
 use super::scan::unless_zero;
+use super::tree::check_prefix;
 use super::window::Window;
 use crate::cli::console::{
     ClientFlags, Failure, JsonBytes, Leased, Output, Result, Signals, Target, eprint_line, keys,
-    source, stderr, terminate_by, write_rows,
+    source, write_rows,
 };
 use crate::client::{Client, Error, ScanRequest};
 use crate::config::REVISION;
@@ -56,12 +58,22 @@ pub(crate) struct ExportArgs {
     rev: Option<u64>,
     #[command(flatten)]
     leased: Leased,
+    #[command(flatten)]
+    directory: DirectoryArgs,
 }
 
 impl ExportArgs {
     /// Checks that the output file can be written, before connecting to the cluster.
     pub(crate) fn check(&self) -> Result {
+        if self.directory.dir.is_some() {
+            return check_prefix(&self.prefix)
+                .map_err(|it| Failure::usage(format!("with --dir, {it}")));
+        }
         Target::open(&self.file, self.overwrite).map(drop)
+    }
+
+    pub(crate) fn is_watch(&self) -> bool {
+        self.directory.watch
     }
 }
 
@@ -91,15 +103,16 @@ impl ImportArgs {
         let metadata = fs::metadata(&self.file);
         metadata.map(drop).map_err(Failure::io("read", &self.file))
     }
+}
 
-    fn open(&self, output: &Output) -> Result<File> {
-        if source::is_stdin(&self.file) && output.in_shell {
-            return Err(Failure::usage(
-                "'-' is standard input, which is already used for commands: specify a file",
-            ));
-        }
-        source::open_or_stdin(&self.file).map_err(Failure::io("read", &self.file))
+/// Opens the file of an import, or standard input.
+pub(super) fn open_input(path: &Path, output: &Output) -> Result<File> {
+    if source::is_stdin(path) && output.in_shell {
+        return Err(Failure::usage(
+            "'-' is standard input, which is already used for commands: specify a file",
+        ));
     }
+    source::open_or_stdin(path).map_err(Failure::io("read", path))
 }
 
 /// One line of an export.
@@ -113,10 +126,21 @@ struct ExportedRow<'a> {
 
 /// Runs `quicraft export`. On failure no new file is created, and the last line in a pipe or device
 /// is incomplete.
-pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -> Result {
-    let target = Target::open(&args.file, args.overwrite)?;
+pub(crate) async fn export(
+    args: ExportArgs,
+    client: &Client,
+    flags: &ClientFlags,
+    output: &Output,
+) -> Result {
     let revision = unless_zero(args.rev);
-    let request = ScanRequest { revision, ..ScanRequest::prefix(args.prefix.into_vec()) };
+    let request = ScanRequest { revision, ..ScanRequest::prefix(args.prefix.as_bytes()) };
+    if let Some(dir) = &args.directory.dir {
+        args.check()?;
+        let export = DirectoryExport::open(dir, &args.directory, request, args.leased)?;
+        return export.run(client, flags, output).await;
+    }
+
+    let target = Target::open(&args.file, args.overwrite)?;
     let mut stream = client.scan(request).await?;
     let mut leased = args.leased;
     let writer = target.writer()?.unclosed_until_finished();
@@ -158,26 +182,19 @@ pub(crate) async fn import(
     let signals = if output.in_shell { None } else { Some(Signals::unless_ignored()?) };
     let interrupted = async {
         match signals {
-            Some(mut signals) => return Some(signals.recv().await),
+            Some(mut signals) => signals.next().await,
             None if io::stdin().is_terminal() => drop(tokio::signal::ctrl_c().await),
             None => std::future::pending().await,
         }
-        None
     };
     let file = args.file.clone();
     let mut writes = PendingWrites::new(client, args.if_absent);
-    let signal = tokio::select! {
+    tokio::select! {
         biased;
-        signal = interrupted => signal,
+        () = interrupted => {}
         result = import_lines(args, &mut writes, flags, output) => return result,
-    };
-    let failure = writes.interrupt(&file).await;
-    if let Some(signal) = signal {
-        stderr::error(&failure);
-        // A calling script stops only if the signal terminates this process.
-        terminate_by(signal);
     }
-    Err(failure)
+    Err(writes.interrupt(&file).await)
 }
 
 async fn import_lines(
@@ -187,11 +204,13 @@ async fn import_lines(
     output: &Output,
 ) -> Result {
     let unreadable = Failure::io("read", &args.file);
-    let mut file = args.open(output)?;
+    let mut file = open_input(&args.file, output)?;
+    let limit = writes.client.value_bytes_max();
+    let rows_of = |file| Rows::start(file, &args.file, args.leased, limit);
     let is_regular = file.metadata().map_err(&unreadable)?.is_file();
     if is_regular || args.dry_run {
         let start = is_regular.then(|| file.stream_position()).transpose().map_err(&unreadable)?;
-        let mut rows = Rows::start(file.try_clone().map_err(&unreadable)?, &args, writes.client)?;
+        let mut rows = rows_of(file.try_clone().map_err(&unreadable)?)?;
         let count = rows.validate().await?;
         let Some(start) = start.filter(|_| !args.dry_run) else {
             rows.leased.report();
@@ -201,7 +220,7 @@ async fn import_lines(
         file.seek(SeekFrom::Start(start)).map_err(&unreadable)?;
     }
 
-    let mut rows = Rows::start(file, &args, writes.client)?;
+    let mut rows = rows_of(file)?;
     let mut invalid = None;
     while writes.failed.is_none() {
         match rows.next().await {
@@ -236,23 +255,28 @@ async fn import_lines(
 }
 
 /// The rows that an import is to write.
-struct Rows<'a> {
+pub(super) struct Rows<'a> {
     path: &'a Path,
     lines: source::Lines,
     /// The number of the line that was read last.
-    number: u64,
-    leased: Leased,
+    pub(super) number: u64,
+    pub(super) leased: Leased,
     value_bytes_max: u64,
 }
 
 impl<'a> Rows<'a> {
-    fn start(file: File, args: &'a ImportArgs, client: &Client) -> Result<Rows<'a>> {
-        let lines = source::Lines::start(file).map_err(Failure::io("read", &args.file))?;
-        let value_bytes_max = client.value_bytes_max().unwrap_or(u64::MAX);
-        Ok(Rows { path: &args.file, lines, number: 0, leased: args.leased, value_bytes_max })
+    pub(super) fn start(
+        file: File,
+        path: &'a Path,
+        leased: Leased,
+        value_bytes_max: Option<u64>,
+    ) -> Result<Rows<'a>> {
+        let lines = source::Lines::start(file).map_err(Failure::io("read", path))?;
+        let value_bytes_max = value_bytes_max.unwrap_or(u64::MAX);
+        Ok(Rows { path, lines, number: 0, leased, value_bytes_max })
     }
 
-    async fn next(&mut self) -> Result<Option<Line>> {
+    pub(super) async fn next(&mut self) -> Result<Option<Line>> {
         loop {
             self.number += 1;
             let text = self.lines.next().await;

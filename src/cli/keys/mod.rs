@@ -1,6 +1,9 @@
 //! The commands that read and write keys.
 
+pub(super) mod apply;
 pub(super) mod delete;
+pub(super) mod edit;
+mod export_dir;
 pub(super) mod get;
 pub(super) mod history;
 pub(super) mod jsonl;
@@ -10,6 +13,7 @@ pub(super) mod lock;
 pub(super) mod put;
 pub(super) mod register;
 pub(super) mod scan;
+mod tree;
 pub(super) mod txn;
 pub(super) mod undelete;
 mod undo;

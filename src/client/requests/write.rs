@@ -38,6 +38,8 @@ use crate::task::Boxed;
 const SESSION_FULL_WAIT: Duration = Duration::from_millis(20);
 /// The estimated encoding overhead of one transaction step.
 const STEP_BYTES: usize = 16;
+/// The space in a frame for what the client and the nodes add to an operation.
+const ENVELOPE_BYTES_MAX: usize = 8 << 10;
 
 impl Client {
     /// Sets a key to a value.
@@ -135,8 +137,9 @@ impl Client {
         if size.value as u64 > limit {
             return Err(Error::TooLarge { limit });
         }
-        if size.all as u64 > limit + FRAME_OVERHEAD_BYTES_MAX as u64 / 2 {
-            let reason = format!("a transaction's keys and values are limited to {limit} bytes");
+        if !fits_in_frame(op, limit) {
+            let reason =
+                format!("a transaction's keys and values are limited to {limit} bytes (value_max)");
             return Err(Error::Invalid { reason });
         }
         let deadline = Instant::now() + self.timeout;
@@ -439,6 +442,13 @@ impl Size {
         }
         size
     }
+}
+
+/// Whether a node whose values have at most `limit` bytes accepts the frame of an operation.
+fn fits_in_frame(op: &Op<'_>, limit: u64) -> bool {
+    let bytes = postcard::serialize_with_flavor(op, postcard::ser_flavors::Size::default());
+    let bytes_max = limit + (FRAME_OVERHEAD_BYTES_MAX - ENVELOPE_BYTES_MAX) as u64;
+    bytes.is_ok_and(|bytes| bytes as u64 <= bytes_max)
 }
 
 /// The name of an operation in traces.

@@ -1,6 +1,7 @@
 //! `quicraft bench` against real nodes: every workload runs, its operations are counted, and CPU
 //! time is attributed to the right process.
 
+use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 
 use harness::{Bootstrap, Cluster, test_native_and_etcd};
@@ -75,7 +76,10 @@ async fn a_run_that_is_interrupted_removes_what_it_wrote(mode: Bootstrap) {
         let output = child.wait_with_output().unwrap();
         let message = String::from_utf8_lossy(&output.stderr);
         let lines: Vec<_> = message.lines().filter(|it| !it.contains("unoptimized")).collect();
-        assert_eq!((output.status.code(), lines), (Some(130), vec!["error: interrupted"]));
+        assert_eq!(
+            (output.status.signal(), lines),
+            (Some(signal.as_raw()), vec!["error: interrupted"])
+        );
         assert_eq!(key_count(&cluster), 0);
     }
 }

@@ -6,6 +6,8 @@ use std::time::Duration;
 use harness::{Bootstrap, Cluster, documents, test_native_and_etcd, until};
 use quicraft::client::{Client, key, prefix};
 
+use super::run;
+
 test_native_and_etcd! {
     several_keys_are_read_at_one_revision,
     an_invalid_file_is_not_imported_in_part,
@@ -20,13 +22,6 @@ async fn start(mode: Bootstrap) -> (Cluster, Client) {
     let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     (cluster, client)
-}
-
-/// Returns the exit code and the output of a shell command.
-fn run(cluster: &Cluster, line: &str) -> (i32, String) {
-    let output =
-        documents::shell(&cluster.path(""), &format!("exec 2>&1\n{line}")).output().unwrap();
-    (output.status.code().unwrap(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 fn rows(cluster: &Cluster) -> String {

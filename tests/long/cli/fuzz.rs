@@ -28,6 +28,8 @@ const LINES_PER_COMMAND: usize = 8;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Memory limit for a command: several times the maximum value size.
 const MEMORY_BYTES_MAX: u64 = 512 << 20;
+/// The commands that may run, or wait for a cluster, until they are stopped.
+const SERVERS: [&str; 6] = ["node", "cluster", "watch", "register", "lock", "export"];
 /// Time after which a server command is assumed to have started, and is sent SIGTERM.
 const RUN_TIME: Duration = Duration::from_millis(500);
 
@@ -261,7 +263,7 @@ impl Sandbox {
             .stdout(out);
         fs::write(&errors, "").unwrap();
         let mut running = Process::spawn(&mut command, &errors);
-        let is_server = line.first().is_some_and(|word| word == "node" || word == "cluster");
+        let is_server = line.first().is_some_and(|word| SERVERS.iter().any(|name| word == name));
         let status = wait(&mut running, is_server);
         (status, running.log())
     }

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
+use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -204,7 +205,7 @@ async fn a_compaction_of_the_source_is_reported_and_repaired_by_a_reload() {
     let mut follower = target.follow(&source.url());
     target.until_following(revision).await;
     kill_process(Pid::from_child(&follower.0), Signal::INT).unwrap();
-    assert_eq!(follower.0.wait().unwrap().code(), Some(130));
+    assert_eq!(follower.0.wait().unwrap().signal(), Some(Signal::INT.as_raw()));
 
     source.client.put("shared", "at the next revision").await.unwrap();
     source.client.delete_keys(prefix("1/many/2")).await.unwrap();

@@ -13,6 +13,7 @@ use crate::cli::console::choice::{Given, LOCAL_CERTS, Need, Source, choose};
 use crate::cli::console::etcd_flags::EtcdFlags;
 use crate::cli::console::explicit::{Explicit, ExplicitParser};
 use crate::cli::console::failure::{Failure, Result};
+use crate::cli::console::outage::OutageWait;
 use crate::cli::console::output::Format;
 use crate::cli::console::parent::{CERTS, CLIENT, CONTEXT, ENDPOINTS};
 use crate::client::directory::client_name;
@@ -95,6 +96,7 @@ impl GivenFlags {
             output: self.output,
             etcd,
             is_brief: false,
+            outage_wait: OutageWait::none(),
         })
     }
 }

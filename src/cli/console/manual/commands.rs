@@ -15,6 +15,7 @@ pub(super) const SECTIONS: &[(&str, &str)] = &[
     ("debug", "monitor.md#diagnostics-bundle"),
     ("del", "keys.md#delete"),
     ("du", "monitor.md#load-and-space"),
+    ("edit", "application.md#configuration"),
     ("elect", "commands.md#locks-and-elections"),
     ("export", "commands.md#export-and-import"),
     ("health", "monitor.md#health-checks"),
