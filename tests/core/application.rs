@@ -1,16 +1,14 @@
-//! Runs the recipes of `docs/application.md` as printed.
+//! Runs the recipes of `docs/application.md` as printed. Those that need curl or Python are in
+//! `long::clients::configuration`.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 
-use harness::documents::{run, run_until, section, shell};
-use harness::programs::ChildGuard;
+use harness::documents::{run, run_until, section, start, write_program};
 use harness::{Bootstrap, Cluster, binary, test_native_and_etcd};
 use rustix::process::{Pid, Signal, kill_process};
 
 test_native_and_etcd! {
-    configuration_is_reloaded_once_per_transaction,
-    a_server_is_listed_while_it_runs,
+    a_server_is_listed_while_it_is_ready,
     a_scheduled_job_runs_once_per_day,
 }
 
@@ -19,60 +17,39 @@ fn recipe(heading: &str, part: &str) -> String {
     section("application.md", heading).block(part)
 }
 
-fn write_program(cluster: &Cluster, name: &str, body: &str) {
-    fs::write(cluster.path(name), format!("#!/bin/sh\n{body}\n")).unwrap();
-    fs::set_permissions(cluster.path(name), fs::Permissions::from_mode(0o755)).unwrap();
-}
-
 /// Writes a `quicraft` whose `command` fails once, as in an outage, if the file `outage` exists.
 fn write_unreliable_client(cluster: &Cluster, command: &str) {
     let fail = format!("[ $1 = {command} ] && rm outage 2> /dev/null && exit 3");
-    write_program(cluster, "quicraft", &format!("{fail}\nexec {} \"$@\"", binary()));
+    write_program(&cluster.path(""), "quicraft", &format!("{fail}\nexec {} \"$@\"", binary()));
 }
 
-fn start(cluster: &Cluster, line: &str) -> ChildGuard {
-    ChildGuard(shell(&cluster.path(""), &format!("exec {line}")).spawn().unwrap())
-}
-
-async fn configuration_is_reloaded_once_per_transaction(mode: Bootstrap) {
+async fn a_server_is_listed_while_it_is_ready(mode: Bootstrap) {
     let cluster = Cluster::builder().mode(mode).start().await;
     let dir = cluster.path("");
-    write_program(&cluster, "reload", "echo $(cut -f2 db.conf) >> reloads");
-    let change = recipe("Configuration", "txn");
-    assert!(run(&dir, &change).0);
-    write_unreliable_client(&cluster, "scan");
-    let watch = recipe("Configuration", "watch");
-    let _watch = start(&cluster, &format!("env PATH=$PWD:$PATH {watch}"));
-    run_until(&dir, "cat reloads", |text| text == "s3cret app\n");
-    assert_eq!(fs::metadata(cluster.path("db.conf")).unwrap().permissions().mode() & 0o077, 0);
-
-    assert!(run(&dir, &change.replace("app", "web").replace("s3cret", "new")).0);
-    run_until(&dir, "cat reloads", |text| text.contains("web"));
-    assert!(run(&dir, "touch outage; quicraft put config/db/user last").0);
-    let reloads = run_until(&dir, "cat reloads", |text| text.contains("last"));
-    assert_eq!(reloads, "s3cret app\nnew web\nnew last\n");
-    assert!(!cluster.path("outage").exists());
-}
-
-async fn a_server_is_listed_while_it_runs(mode: Bootstrap) {
-    let cluster = Cluster::builder().mode(mode).start().await;
-    let dir = cluster.path("");
-    write_program(&cluster, "serve", "exec sleep 600");
     let list = recipe("Service discovery", "scan");
-    let mut server = start(&cluster, &recipe("Service discovery", "register"));
-    run_until(&dir, &list, |text| text == "10.0.0.1:8080\n");
+    let server =
+        format!("trap '{list} > listed; exit' TERM; touch started; while sleep 0.1; do :; done");
+    write_program(&dir, "serve", &server);
+    write_program(&dir, "is-ready", "test -e ready");
+    let mut server = start(&dir, &recipe("Service discovery", "register"));
+    run_until(&dir, &format!("test -e started && {list}"), str::is_empty);
+    for (change, listed) in [("touch", "10.0.0.1:8080\n"), ("rm", ""), ("touch", "10.0.0.1:8080\n")]
+    {
+        assert!(run(&dir, &format!("{change} ready")).0);
+        run_until(&dir, &list, |text| text == listed);
+    }
 
     kill_process(Pid::from_child(&server.0), Signal::TERM).unwrap();
     server.0.wait().unwrap();
-    assert_eq!(run(&dir, &list), (true, String::new()));
+    assert_eq!(fs::read_to_string(cluster.path("listed")).unwrap(), "");
 }
 
 async fn a_scheduled_job_runs_once_per_day(mode: Bootstrap) {
     let cluster = Cluster::builder().mode(mode).start().await;
     let dir = cluster.path("");
-    write_program(&cluster, "report", "echo $LOCK_NAME >> reports");
+    write_program(&dir, "report", "echo $LOCK_NAME >> reports");
     // The day must not change during the test.
-    write_program(&cluster, "date", "cat today");
+    write_program(&dir, "date", "cat today");
     let job = recipe("Scheduled jobs", "lock");
     let three_machines = format!("PATH=$PWD:$PATH; for n in 1 2 3; do {job} & done; wait");
     for (days, today) in [(1, "2027-01-01"), (2, "2027-01-02")] {

@@ -8,11 +8,14 @@
 //! A `console sample` block shows the output of an unhealthy cluster. Its commands run against a
 //! healthy cluster, and only the first line of each output must match.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use crate::poll::Poll;
+use crate::programs::ChildGuard;
 use crate::{WAIT_TIMEOUT, binary, clear_env, test_size};
 
 pub const START: &str = "cargo run -- cluster";
@@ -59,6 +62,17 @@ pub fn shell(dir: &Path, line: &str) -> Command {
     command.envs(crate::etcd_flags::variables(dir));
     command.args(["-c", line]).current_dir(dir).env("PATH", path).stdin(Stdio::null());
     command
+}
+
+/// Starts a command from a document, which runs until the result is dropped.
+pub fn start(dir: &Path, line: &str) -> ChildGuard {
+    ChildGuard(shell(dir, &format!("exec {line}")).spawn().unwrap())
+}
+
+/// Writes a shell script that a document's command runs.
+pub fn write_program(dir: &Path, name: &str, body: &str) {
+    std::fs::write(dir.join(name), format!("#!/bin/sh\n{body}\n")).unwrap();
+    std::fs::set_permissions(dir.join(name), Permissions::from_mode(0o755)).unwrap();
 }
 
 /// Runs a command line from a document. Returns whether it succeeded, and its output.

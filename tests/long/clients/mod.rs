@@ -1,6 +1,7 @@
 //! Native clients: sessions, leases, locks and watches.
 
 mod address_reuse;
+mod configuration;
 mod directory;
 mod examples;
 mod folders;
