@@ -228,12 +228,12 @@ mod tests {
     }
 
     #[test]
-    fn files_stay_readable_but_not_writable_after_the_lock_file_is_deleted() {
+    fn files_stay_usable_after_the_lock_file_is_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let files = locked_files(dir.path());
         OsDisk.remove(&dir.path().join("LOCK")).unwrap();
         assert!(files.iter().all(|file| file.with(|file| file.bytes()).is_ok()));
-        assert!(matches!(files[0].overwrite(b"x"), Err(Error::Displaced { .. })));
+        files[0].overwrite(b"x").unwrap();
     }
 
     #[test]
