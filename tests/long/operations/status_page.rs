@@ -122,6 +122,8 @@ async fn keys_are_listed_by_delimiter_and_an_interrupted_watch_resumes(mode: Boo
     let (_, list) = page.get("keys?delimiter=%2F");
     assert_eq!(list["rows"][0], serde_json::json!({"folder": "YS8"}));
     assert_eq!((&list["rows"][1]["key"], &list["rows"][1]["value"]), (&"Yv8".into(), &"_g".into()));
+    let (_, old) = page.get("keys?revision=2");
+    assert_eq!((&old["revision"], old["rows"].as_array().unwrap().len()), (&2.into(), 1));
     let (_, detail) = page.get("key?key=YS8x");
     assert_eq!((&detail["row"]["value"], &detail["row"]["revision"]), (&"eA".into(), &2.into()));
     let (_, du) = page.get("du");
@@ -133,6 +135,7 @@ async fn keys_are_listed_by_delimiter_and_an_interrupted_watch_resumes(mode: Boo
     assert_eq!((&busiest["name"], &busiest["watches"]), (&"YS8".into(), &1.into()), "{top}");
     for (path, code) in [
         ("keys?prefix=*", 400),
+        ("keys?revision=99", 400),
         ("key", 400),
         ("key?key=YQ&revision=99", 400),
         ("nothing", 404),

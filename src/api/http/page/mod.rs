@@ -7,7 +7,7 @@
 //! | `day` | the same for the last 24 hours, with one sample per three minutes | |
 //! | `events` | a stream with the status, once per second | |
 //! | `settings` | this node's settings, in the format of `node.toml` | |
-//! | `keys` | keys and folders, in key order | `prefix`, `from`, `to`, `limit`, `delimiter` |
+//! | `keys` | sorted keys and folders | `prefix`, `from`, `to`, `limit`, `delimiter`, `revision` |
 //! | `key` | a key's value and version history | `key`, `revision` |
 //! | `watch` | a stream of key changes | `prefix`, `from`, `to`, `from_revision` |
 //! | `deleted` | deleted keys by revision, newest first | `prefix`, `from`, `to`, `revision` |
@@ -174,7 +174,8 @@ fn list(request: &ApiRequest<'_>) -> Result<Response<Body>, Refusal> {
         limit,
         delimiter,
     };
-    Ok(as_json(&keys::list(&view.reader, view.at, wanted)?))
+    let at = view.at(number(request.query, "revision")?)?;
+    Ok(as_json(&keys::list(&view.reader, at, wanted)?))
 }
 
 fn show(request: &ApiRequest<'_>) -> Result<Response<Body>, Refusal> {
