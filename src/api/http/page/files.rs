@@ -42,20 +42,25 @@ macro_rules! asset {
     };
 }
 
-const FILES: [File; 15] = [
+const FILES: [File; 20] = [
     File { path: "/", ..asset!("page.html", HTML) },
     asset!("style.css", CSS),
     asset!("admin.js", SCRIPT),
     asset!("deleted.js", SCRIPT),
     asset!("diff.js", SCRIPT),
     asset!("events.js", SCRIPT),
+    asset!("formats.js", SCRIPT),
     asset!("keys.js", SCRIPT),
     asset!("leases.js", SCRIPT),
+    asset!("listing.js", SCRIPT),
+    asset!("live.js", SCRIPT),
     asset!("main.js", SCRIPT),
     asset!("plots.js", SCRIPT),
+    asset!("ranges.js", SCRIPT),
     asset!("route.js", SCRIPT),
     asset!("text.js", SCRIPT),
     asset!("usage.js", SCRIPT),
+    asset!("value.js", SCRIPT),
     asset!("widgets.js", SCRIPT),
     asset!("wire.js", SCRIPT),
 ];
@@ -66,7 +71,7 @@ mod tests {
 
     #[test]
     fn the_page_is_small_and_all_referenced_files_exist() {
-        assert!(FILES.iter().map(|file| file.bytes.len()).sum::<usize>() <= 96 << 10);
+        assert!(FILES.iter().map(|file| file.bytes.len()).sum::<usize>() <= 128 << 10);
         for file in FILES {
             let text = std::str::from_utf8(file.bytes).unwrap();
             for name in text.split(['"', '\'']) {

@@ -1,8 +1,8 @@
 // Renders the tabs for clients and grants, backups, and the audit log.
 
-import { go } from "./route.js";
-import { ago, date, encode, integer, plain, quote, size } from "./text.js";
+import { date, duration, encode, integer, plain, quote, size } from "./text.js";
 import {
+  bindInput,
   code,
   command,
   facts,
@@ -24,6 +24,16 @@ function permissions(all) {
 }
 
 const SEVERITIES = { valid: "good", renewed: "good", ok: "good", expiring: "warning" };
+/** A valid certificate is highlighted during its last two weeks. */
+const EXPIRY_WARNING_MS = 14 * 86_400_000;
+
+function certificateState({ state, expires_ms: expires }) {
+  const left = expires - Date.now();
+  if (state === "valid" && left > 0 && left < EXPIRY_WARNING_MS)
+    return marked("warning", `expires in ${duration(left)}`);
+  return marked(SEVERITIES[state] ?? "bad", state);
+}
+
 const CLIENTS = {
   Client: (it) => plain(it.name),
   Role: (it) => (it.role === "admin" && it.permissions ? "confined-admin" : it.role),
@@ -31,7 +41,7 @@ const CLIENTS = {
     it.etcd_permissions
       ? lines(["all keys; on the etcd port:", permissions(it.etcd_permissions)])
       : permissions(["revoked", "untrusted"].includes(it.state) ? [] : it.permissions),
-  State: (it) => marked(SEVERITIES[it.state] ?? "bad", it.state),
+  State: certificateState,
   Expires: (it) => date(it.expires_ms),
   "Last seen": (it) => (it.last_seen_ms ? date(it.last_seen_ms) : "never"),
   From: (it) => it.address,
@@ -93,12 +103,12 @@ async function records(query) {
 }
 
 export function openAudit({ search = "" }, _, signal) {
-  find("audit-search").value = search;
+  showSearch(search);
   const query = { search: encode(new TextEncoder().encode(search)) };
   follow(find("audit"), signal, () => records(query));
 }
 
-find("audit-search").addEventListener("change", ({ target }) => go({ search: target.value }));
+const showSearch = bindInput(find("audit-search"), (search) => ({ search }));
 
 export function openBackups(_, access, signal) {
   const render = async () => [section("Activity", ...(await records({ action: "backup." })))];
@@ -118,14 +128,14 @@ export function showSchedule({ backup }) {
   const { last_backup: last, retention: kept, archived_index: index, running, errors } = backup;
   const all = {
     Target: code(plain(backup.target)),
-    "Full backups": `every ${ago(backup.interval_s * 1000)}`,
+    "Full backups": `every ${duration(backup.interval_s * 1000)}`,
     Retention: `${kept.hourly} hourly, ${kept.daily} daily and ${kept.monthly} monthly`,
     Uploader: backup.uploader ?? marked("warning", "none"),
     "Last backup": last
       ? `revision ${integer(last.revision)} at ${date(last.taken_ms)} (${size(last.bytes)})`
       : marked("warning", "none"),
     Archive: index
-      ? `through entry ${integer(index)}, lag ${ago(backup.archive_lag_ms)}`
+      ? `through entry ${integer(index)}, lag ${duration(backup.archive_lag_ms)}`
       : "not started",
   };
   if (backup.gap) all.Archive = marked("bad", "has a gap until the next full backup succeeds");

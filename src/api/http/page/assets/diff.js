@@ -2,13 +2,13 @@
 
 import { create } from "./text.js";
 
-/** Returns one element per line. Unchanged lines that are far from a change are folded. */
+/** Returns one element per line, or none for equal texts. Lines far from a change are folded. */
 export function diff(oldText, newText) {
   const all = edits(...[oldText, newText].map((text) => (text ? text.split("\n") : [])));
   const isShown = all.map((_, at) =>
     all.slice(Math.max(at - CONTEXT, 0), at + CONTEXT + 1).some(([tag]) => tag !== "span"),
   );
-  if (!isShown.includes(true)) return ["There is no difference in this format."];
+  if (!isShown.includes(true)) return [];
   return all.flatMap(([tag, text], at) => {
     if (isShown[at]) return [create(tag, {}, text)];
     return at === 0 || isShown[at - 1] ? [create("span", { class: "default" }, "…")] : [];

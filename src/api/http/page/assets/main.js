@@ -2,12 +2,12 @@
 
 import { openAudit, openBackups, openClients, showConnections, showSchedule } from "./admin.js";
 import { showEvents } from "./events.js";
-import { openKeys } from "./keys.js";
+import { openKeys, setDoubt } from "./keys.js";
 import { openLeases } from "./leases.js";
 import { Plots } from "./plots.js";
 import { route } from "./route.js";
-import { ago, create, size, time, integer, setText, zonedClock } from "./text.js";
-import { start as startUsage } from "./usage.js";
+import { create, duration, size, time, integer, setText, zonedClock } from "./text.js";
+import { openUsage } from "./usage.js";
 import { choices, find, pause, replace } from "./widgets.js";
 import { NoToken, ApiError, Denied, Rejected, get, subscribe } from "./wire.js";
 
@@ -69,7 +69,7 @@ const COLUMNS = [
   ["Certificate", (node) => or(node.certificate, certificate), "Time to the earliest expiry"],
   [
     "Last contact",
-    (node) => or(node.heard_ms_ago, (ms) => (node.answers ? "now" : `${ago(ms)} ago`)),
+    (node) => or(node.heard_ms_ago, (ms) => (node.answers ? "now" : `${duration(ms)} ago`)),
   ],
 ];
 
@@ -97,11 +97,31 @@ function showMembers(view) {
   }
   view.nodes.forEach((node, index) => {
     const row = body.rows[index];
-    row.className = `${colour(view.nodes, node.id)}${node.answers ? "" : " silent"}${node.role === "leader" ? " leads" : ""}`;
+    row.className = colour(view.nodes, node.id);
+    row.classList.toggle("silent", !node.answers);
+    row.classList.toggle("leads", node.role === "leader");
     row.dataset.state = state(node);
     row.title = node.error ?? "";
     COLUMNS.forEach(([, text], column) => setText(row.cells[column], text(node)));
   });
+}
+
+/** Removes the statements that hold only while the status is current. */
+function forgetMemberStates() {
+  for (const row of find("members").tBodies[0].rows) {
+    row.dataset.state = "unknown";
+    row.classList.remove("leads");
+    for (const cell of row.cells)
+      if (VOLATILE_COLUMNS.includes(cell.dataset.name)) setText(cell, "unknown");
+  }
+}
+
+const VOLATILE_COLUMNS = ["Role", "State", "Last contact"];
+
+/** Why the keys on the node that serves the page may be outdated, or null. */
+function doubtAbout(own, nodes) {
+  if (!nodes.some((node) => node.role === "leader")) return "the node has no leader";
+  return own && state(own) !== "up" ? "the node is not in sync with the leader" : null;
 }
 
 /** Renders the node's settings. Default values are dimmed, so that explicit ones stand out. */
@@ -126,6 +146,7 @@ function show(view) {
   setText(find("origin"), `as seen by ${own?.name ?? "this node"} at ${zonedClock(view.now_ms)}`);
   showHealth(view.findings);
   showMembers(view);
+  setDoubt(doubtAbout(own, view.nodes));
   showEvents(view.events);
   showConnections(view);
   showSchedule(view);
@@ -139,6 +160,8 @@ function show(view) {
 function showError(error) {
   isComplete = false;
   document.body.classList.add("stale");
+  forgetMemberStates();
+  setDoubt(error instanceof ApiError ? error.message : "the node does not respond");
   if (error instanceof NoToken) {
     const why =
       "A token expires after one hour or when its node restarts. " +
@@ -156,10 +179,11 @@ function showError(error) {
     // The client was confined while the page was open.
     setTimeout(start, RETRY_MS);
   } else {
-    const since = lastReceived ? `since ${zonedClock(lastReceived)}. Showing its last state` : "yet";
+    const last = `since ${zonedClock(lastReceived)}. Showing its last state`;
+    const since = lastReceived ? last : "yet";
     const text =
       error instanceof ApiError
-        ? `No data yet: ${error.message}`
+        ? `No current status: ${error.message}`
         : `The node serving this page has not responded ${since}`;
     const [command, place] = ["quicraft status", "queries all nodes"];
     showHealth([{ severity: "bad", text, command, place }]);
@@ -180,14 +204,16 @@ async function loadHistory() {
   }
 }
 
-function openOverview({ hours }) {
+function openOverview(now) {
+  const { hours } = now;
   replace(find("periods"), choices("hours", PERIODS));
   const period = Object.values(PERIODS).includes(hours) ? hours * 3_600_000 : 0;
   if (period !== plots.period) {
     plots.period = period;
+    setText(find("plots-title"), plots.title);
     loadHistory();
   }
-  startUsage();
+  openUsage(now);
 }
 
 /** For each tab, the function that opens it and the permission that it requires. */
@@ -230,9 +256,12 @@ async function start() {
     try {
       const known = JSON.stringify(access);
       access = await get("access");
+      // The tab must be visible before it can take the focus.
+      document.body.classList.add("known");
       if (JSON.stringify(access) !== known) showTab();
       if (access.monitor) return subscribe("events", { onEvent, onError: showError });
       document.body.className = "known";
+      setDoubt(null);
       showHealth([{ severity: "unknown", text: "This client is confined to some keys" }]);
     } catch (error) {
       showError(error);

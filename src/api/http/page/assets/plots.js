@@ -124,7 +124,9 @@ export class Plots {
 
   set period(ms) {
     this.#period = ms;
+    this.#span = ms || SPAN_MIN_MS;
     this.#points.clear();
+    this.#draw();
   }
 
   get title() {

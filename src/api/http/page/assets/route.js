@@ -24,6 +24,10 @@ export function go(changes, replaces = false) {
 export const link = (text, to, attributes = {}) =>
   create("a", { href: fragment(to), ...attributes }, text);
 
+/** A link that changes some parameters of the current route. */
+export const linkHere = (text, changes, attributes) =>
+  link(text, { ...route(), ...changes }, attributes);
+
 /** Formats a key as a parameter, from which `bytes` in `text.js` restores it exactly. */
 export function parameter(key) {
   const text = utf8(key)?.replace(/\\(?=x)|[\0-\x1f]/gi, escapeByte);

@@ -1,6 +1,8 @@
 // Formats numbers and untrusted bytes for display. Everything is inserted into the page as text,
 // never as markup.
 
+export const SLASH = 0x2f;
+
 /** Creates an element with attributes and children. String children become text nodes. */
 export function create(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
@@ -37,15 +39,18 @@ export const time = (us) =>
     ? scaled(us, [" µs", " ms"], 1000)
     : us < 6e7
       ? `${Number((us / 1e6).toFixed(1))} s`
-      : ago(us / 1000);
+      : duration(us / 1000);
 
-/** Formats a duration in milliseconds as seconds, minutes, hours or days. */
-export const ago = (ms) => {
-  const s = Math.round(ms / 1000);
-  if (s < 60) return `${s} s`;
-  if (s < 3600) return `${Math.floor(s / 60)} min`;
-  return s < 172800 ? `${Math.floor(s / 3600)} h` : `${Math.floor(s / 86400)} d`;
-};
+/** Formats a duration in milliseconds to the second, such as `1 h 58 min 3 s`. */
+export function duration(ms) {
+  let left = Math.round(ms / 1000);
+  const parts = Object.entries({ d: 86_400, h: 3600, min: 60, s: 1 }).flatMap(([unit, seconds]) => {
+    const number = Math.floor(left / seconds);
+    left %= seconds;
+    return number ? [`${number} ${unit}`] : [];
+  });
+  return parts.join(" ") || "0 s";
+}
 
 /** Formats a timestamp as the local time of day. */
 export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB");
@@ -86,12 +91,17 @@ export function utf8(bytes, isTruncated = false) {
   }
 }
 
-const hex = (number, digits) => number.toString(16).padStart(digits, "0");
+export const hex = (number, digits) => number.toString(16).padStart(digits, "0");
+
+const ESCAPES = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
+/** A joiner is part of the spelling after an emoji, or after a letter of a script that joins. */
+const JOINER = /(?<=[[\p{L}\p{M}\p{So}\p{Emoji_Modifier}]--[\0-\u05ff]])[\u200c\u200d]/v;
+const INVISIBLE = new RegExp(`(?!${JOINER.source})[\\p{C}\\u2028\\u2029]`, "gv");
 
 /** Escapes invisible and control characters, except those in `kept`. */
 export const plain = (text, kept = "") =>
-  text.replace(/[\p{C}\u2028\u2029]/gu, (one) =>
-    kept.includes(one) ? one : `\\u{${hex(one.codePointAt(0), 2)}}`,
+  text.replace(INVISIBLE, (one) =>
+    kept.includes(one) ? one : (ESCAPES[one] ?? `\\u{${hex(one.codePointAt(0), 2)}}`),
   );
 
 /** Formats a key or a value preview as one line of text. */
@@ -120,19 +130,4 @@ export function quote(bytes) {
   if (text !== null && plain(text) === text)
     return /^[\w./:-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
   return `$'${String.fromCharCode(...bytes).replace(/[^\w./:-]/g, escapeByte)}'`;
-}
-
-/** Formats a hex dump with 16 bytes per row. */
-export function hexDump(bytes) {
-  const rows = [];
-  for (let at = 0; at < bytes.length; at += 16) {
-    const row = Array.from(bytes.subarray(at, at + 16));
-    const text = row.map((byte) => (byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : "·"));
-    const pairs = row
-      .map((byte) => hex(byte, 2))
-      .join(" ")
-      .padEnd(47);
-    rows.push(`${hex(at, 6)}  ${pairs}  ${text.join("")}`);
-  }
-  return rows.join("\n");
 }

@@ -1,7 +1,19 @@
 // Renders the load by client and prefix (`quicraft top`), and the space by prefix (`quicraft du`).
 
-import { count, create, decode, integer, line, plain, setText, size } from "./text.js";
-import { button, find, pause } from "./widgets.js";
+import { linkHere, parameter } from "./route.js";
+import {
+  bytes,
+  count,
+  create,
+  decode,
+  encode,
+  integer,
+  line,
+  plain,
+  setText,
+  size,
+} from "./text.js";
+import { find, folders, pause, replace } from "./widgets.js";
 import { Rejected, get } from "./wire.js";
 
 const prefixText = (prefix) => (prefix ? line(decode(prefix)) : "(all keys)");
@@ -22,11 +34,13 @@ function fill(id, title, columns, { rows, other, total }, label) {
   find(id).tHead.replaceChildren(
     create("tr", {}, ...heads.map((name) => create("th", { scope: "col" }, name))),
   );
-  find(id).tBodies[0].replaceChildren(
+  replace(find(id).tBodies[0], [
     ...rows.map((values) => row(label(values), values, {})),
     ...sums.map(([name, values]) => row(name, values, { class: "sum" })),
-  );
+  ]);
 }
+
+const clear = (id) => find(id).tBodies[0].replaceChildren();
 
 function showLoad({ interval_ms: ms, estimated, nodes, clients, prefixes }) {
   const rate = (value) => (value * 1000) / ms;
@@ -56,6 +70,7 @@ async function followLoad() {
       if (document.hidden || !find("load").checkVisibility()) await pause(RETRY_MS);
       else showLoad(await get("top"));
     } catch (error) {
+      ["load-clients", "load-prefixes"].forEach(clear);
       setText(find("load-note"), `The load cannot be measured: ${error.message}.`);
       if (error instanceof Rejected) return;
       await pause(RETRY_MS);
@@ -63,18 +78,34 @@ async function followLoad() {
   }
 }
 
-/** The prefixes that were selected to reach the one that is shown, in base64url. */
-let path = [""];
+/** The prefix whose space is shown, in base64url, and its measurement once that has succeeded. */
+let space = null;
 
 /** Measures the space. This reads every key with the prefix, so it is repeated only on request. */
-async function showSpace(wanted) {
-  path = wanted;
+async function measureSpace(prefix) {
+  const wanted = { prefix };
+  space = wanted;
+  clear("space-prefixes");
+  showPath(prefix);
   setText(find("space-note"), "Measuring…");
-  const du = await get("du", { prefix: wanted.at(-1) }).catch((error) => error);
-  if (path !== wanted) return;
-  if (du instanceof Error) {
+  const du = await get("du", { prefix }).catch((error) => error);
+  if (space !== wanted) return;
+  if (du instanceof Error)
     return setText(find("space-note"), `The space cannot be measured: ${du.message}.`);
-  }
+  space.du = du;
+  showSpace(space);
+}
+
+const spaceLink = (text, prefix) => linkHere(text, { space: parameter(decode(prefix)) });
+
+function showPath(prefix) {
+  const steps = new Set([...folders(decode(prefix)).map(encode), prefix]);
+  const links = Array.from(steps, (it) => spaceLink(it ? prefixText(it) : "Whole store", it));
+  replace(find("space-path"), prefix ? links : []);
+}
+
+function showSpace({ prefix, du }) {
+  showPath(prefix);
   const all = ({ bytes, history_bytes: history }) => bytes + history;
   const columns = [
     ["Keys", (row) => integer(row.keys)],
@@ -84,26 +115,22 @@ async function showSpace(wanted) {
     ["Share", (row) => `${((all(row) * 100) / (all(du.prefixes.total) || 1)).toFixed(1)} %`],
   ];
   const label = ({ name, keys, history_versions: versions }) =>
-    keys + versions > 1 && name !== wanted.at(-1)
-      ? button(prefixText(name), () => showSpace([...wanted, name]))
-      : prefixText(name);
+    keys + versions > 1 && name !== prefix ? spaceLink(prefixText(name), name) : prefixText(name);
   fill("space-prefixes", "Prefix", columns, du.prefixes, label);
-  const steps = wanted.map((prefix, at) =>
-    button(prefix ? prefixText(prefix) : "Whole store", () => showSpace(wanted.slice(0, at + 1))),
-  );
-  find("space-path").replaceChildren(...(wanted.length > 1 ? steps : []));
   const stale = du.may_be_stale ? ", which may be stale" : "";
   setText(find("space-note"), `At revision ${integer(du.revision)}${stale}.`);
 }
 
-let isStarted = false;
-
-export function start() {
-  if (isStarted) return;
-  isStarted = true;
-  find("space-refresh").addEventListener("click", () => showSpace([...path]));
-  followLoad();
-  showSpace(path);
+/** Starts to measure the load, and shows the space of the prefix in the route. */
+export function openUsage(route) {
+  const prefix = encode(bytes(route.space ?? ""));
+  if (!space) followLoad();
+  if (space?.prefix === prefix && space.du) return showSpace(space);
+  const hadFocus = find("space").contains(document.activeElement);
+  measureSpace(prefix);
+  if (hadFocus) (find("space-path").lastElementChild ?? find("space-refresh")).focus();
 }
+
+find("space-refresh").addEventListener("click", () => measureSpace(space.prefix));
 
 const RETRY_MS = 2000;

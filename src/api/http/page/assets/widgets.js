@@ -1,7 +1,7 @@
 // The elements that several tabs share.
 
-import { link, parameter, route } from "./route.js";
-import { create, decode, integer, line } from "./text.js";
+import { go, link, linkHere, parameter, route } from "./route.js";
+import { SLASH, create, decode, integer, line } from "./text.js";
 import { Rejected } from "./wire.js";
 
 export const find = (id) => document.getElementById(id);
@@ -17,30 +17,52 @@ export const button = (text, click, attributes = {}) =>
 export const section = (title, ...children) =>
   create("section", {}, create("h2", {}, title), ...children);
 
-/** Replaces the children only if they differ, to preserve the user's selection and focus. */
+/**
+ * Replaces the children, but keeps the nodes that have a counterpart among the new ones, to
+ * preserve the focus, the selection and scroll positions. A kept element keeps its event listeners.
+ */
 export function replace(parent, children) {
-  const same =
-    children.length === parent.children.length &&
-    children.every((child, index) => child.isEqualNode(parent.children[index]));
-  if (same) return;
-  const focused = parent.contains(document.activeElement) && document.activeElement.textContent;
-  parent.replaceChildren(...children);
-  const controls = Array.from(parent.querySelectorAll("a, button"));
-  controls.find((one) => one.textContent === focused)?.focus({ preventScroll: true });
+  const old = Map.groupBy(parent.childNodes, identity);
+  const wanted = children.map((child) => {
+    const kept = old.get(identity(child))?.shift();
+    if (kept instanceof Element && !kept.isEqualNode(child)) update(kept, child);
+    return kept ?? child;
+  });
+  for (const unused of old.values()) unused.forEach((node) => node.remove());
+  let next = parent.firstChild;
+  for (const node of wanted) {
+    if (node === next) next = node.nextSibling;
+    else parent.insertBefore(node, next);
+  }
+}
+
+/** Nodes with the same identity are counterparts, in the order of their appearance. */
+function identity(node) {
+  const isNamedByText = ["#text", "A", "BUTTON"].includes(node.nodeName);
+  return `${node.nodeName} ${isNamedByText ? node.textContent : (node.dataset.key ?? "")}`;
+}
+
+function update(element, model) {
+  for (const name of element.getAttributeNames())
+    if (!model.hasAttribute(name)) element.removeAttribute(name);
+  for (const { name, value } of model.attributes)
+    if (element.getAttribute(name) !== value) element.setAttribute(name, value);
+  replace(element, Array.from(model.childNodes));
 }
 
 /** A table. `columns` maps each heading to a function that renders a row's cell. */
-export function table(rows, columns, emptyText) {
+export function table(rows, columns, emptyText, idOf = () => undefined) {
   if (!rows.length) return note(emptyText);
   const all = Object.entries(columns);
   const heads = all.map(([name]) => create("th", { scope: "col" }, name));
   const cells = (row) =>
     all.map(([name, cell]) => create("td", { "data-name": name }, cell(row) ?? "–"));
+  const body = rows.map((row) => create("tr", { "data-key": idOf(row) }, ...cells(row)));
   return create(
     "table",
     { class: "records" },
     create("thead", {}, create("tr", {}, ...heads)),
-    create("tbody", {}, ...rows.map((row) => create("tr", {}, ...cells(row)))),
+    create("tbody", {}, ...body),
   );
 }
 
@@ -54,16 +76,44 @@ export function facts(all) {
 export function choices(name, options) {
   const now = route();
   return Object.entries(options).map(([text, value]) =>
-    link(text, { ...now, [name]: value }, { "aria-current": (now[name] ?? "") === value }),
+    linkHere(text, { [name]: value }, { "aria-current": (now[name] ?? "") === value }),
   );
 }
 
-/** Links to the first of `count` keys. `from` is the route to keep, instead of a key's folder. */
-export function keyLinks(keys, count, from = {}) {
-  const links = keys.map(decode).map((key) => {
-    const prefix = parameter(key.subarray(0, key.lastIndexOf(0x2f) + 1));
-    return link(code(line(key)), { tab: "keys", prefix, ...from, key: parameter(key) });
+/**
+ * Changes the route by `changesOf(text)` when the user pauses while typing in `input`. Returns a
+ * function that shows the route's text in the input.
+ */
+export function bindInput(input, changesOf) {
+  let timer = null;
+  input.addEventListener("input", () => {
+    const { tab } = route();
+    clearTimeout(timer);
+    timer = setTimeout(() => {
+      timer = null;
+      if (route().tab === tab) go(changesOf(input.value), true);
+    }, TYPING_PAUSE_MS);
   });
+  return (text = "") => {
+    if (timer === null && input.value !== text) input.value = text;
+  };
+}
+
+/** The empty prefix, and every part of `prefix` that ends with a slash. */
+export function folders(prefix) {
+  const ends = Array.from(prefix.keys(), (at) => at + 1).filter((end) => prefix[end - 1] === SLASH);
+  return [0, ...ends].map((end) => prefix.subarray(0, end));
+}
+
+/** A link that opens a key. `from` is the route to keep, instead of the key's folder. */
+export function keyLink(text, key, from = {}) {
+  const prefix = parameter(folders(key).at(-1));
+  return link(text, { tab: "keys", prefix, ...from, key: parameter(key) });
+}
+
+/** Links to the first of `count` keys. */
+export function keyLinks(keys, count, from) {
+  const links = keys.map(decode).map((key) => keyLink(code(line(key)), key, from));
   const rest = count > keys.length ? [`and ${integer(count - keys.length)} more`] : [];
   return keys.length ? lines([...links, ...rest]) : null;
 }
@@ -77,7 +127,8 @@ export function rangeText({ kind, from, to }) {
 
 /** Fills `parent` with the result of `render`, and refreshes it until `signal` aborts. */
 export async function follow(parent, signal, render) {
-  if (!parent.children.length) parent.append(note("Loading…"));
+  // The previous content may belong to another search or page.
+  replace(parent, [note("Loading…")]);
   for (let isFirst = true; !signal.aborted; isFirst = false) {
     const isSelected = !getSelection().isCollapsed && parent.contains(getSelection().anchorNode);
     if (isFirst || !(document.hidden || isSelected)) {
@@ -91,3 +142,4 @@ export async function follow(parent, signal, render) {
 }
 
 const REFRESH_MS = 5000;
+const TYPING_PAUSE_MS = 150;

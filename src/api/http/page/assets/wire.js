@@ -51,7 +51,10 @@ export class Denied extends Rejected {}
 async function open(path, headers, signal) {
   const token = sessionStorage.getItem(STORED);
   if (token) headers.Authorization = `Bearer ${token}`;
-  const response = await fetch(`/api/v1/${path}`, { headers, signal, cache: "no-store" });
+  const request = fetch(`/api/v1/${path}`, { headers, signal, cache: "no-store" });
+  const response = await request.catch(() => {
+    throw new Error("the node does not respond");
+  });
   if (response.ok) return response;
   if (response.status === 401) {
     if (token === sessionStorage.getItem(STORED)) requestToken();
@@ -67,8 +70,8 @@ export const withQuery = (path, options) =>
   `${path}?${new URLSearchParams(Object.entries(options).filter(([, value]) => value != null))}`;
 
 /** Sends a GET request and returns its JSON. */
-export async function get(path, options = {}) {
-  const response = await open(withQuery(path, options), {});
+export async function get(path, options = {}, signal = undefined) {
+  const response = await open(withQuery(path, options), {}, signal);
   return response.json();
 }
 
