@@ -58,7 +58,7 @@ export async function open(fragment = "", { link = cluster.run("ui"), script, ..
   await context.route("**/*", (route) => {
     const url = route.request().url();
     const file = /^\/(?:page\/(.+))?$/.exec(url.replace(origin, ""));
-    if (ASSETS && file) return route.fulfill({ path: join(ASSETS, file[1] ?? "page.html") });
+    if (ASSETS && file) return serveAsset(route, file[1]);
     if (url.startsWith(origin) || url.startsWith("data:")) return route.continue();
     errors.push(`requested ${url}`);
     return route.abort();
@@ -76,6 +76,14 @@ export async function open(fragment = "", { link = cluster.run("ui"), script, ..
   await page.goto(link);
   if (fragment) await visit(page, fragment);
   return page;
+}
+
+/** Serves a file from `ASSETS`. The document keeps the node's content security policy. */
+async function serveAsset(route, name) {
+  if (name) return route.fulfill({ path: join(ASSETS, name) });
+  const policy = (await route.fetch()).headers()["content-security-policy"];
+  const headers = { "content-security-policy": policy };
+  return route.fulfill({ path: join(ASSETS, "page.html"), headers });
 }
 
 export const visit = (page, fragment) => page.evaluate((it) => location.assign(it), fragment);

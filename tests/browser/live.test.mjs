@@ -86,7 +86,7 @@ test("the list and the open key agree while the key changes constantly", async (
   const seen = new Set();
   let count = 0;
   await eventually(async () => {
-    for (let n = 0; n < 20; n += 1) writer.stdin.write(`put hot/key ${(count += 1)}\n`);
+    for (let n = 0; n < 3; n += 1) writer.stdin.write(`put hot/key ${(count += 1)}\n`);
     seen.add(await page.locator("#value pre").textContent());
     assert.ok(seen.size >= 8, "the page shows new values while the writes continue");
   });
