@@ -32,7 +32,8 @@ tabs.addEventListener("message", ({ data: token }) => {
 /** Remembers the location for the next link with a token, and asks the other tabs for theirs. */
 function requestToken() {
   sessionStorage.removeItem(STORED);
-  localStorage.setItem(WANTED, tokenInUrl() ? "" : location.hash);
+  // A request may still be rejected while the page reloads with a new link.
+  if (!tokenInUrl()) localStorage.setItem(WANTED, location.hash);
   if (!hadToken) tabs.postMessage(null);
 }
 
