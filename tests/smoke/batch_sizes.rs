@@ -81,7 +81,9 @@ fn write_revisions(cluster: &Cluster, lease: &str) {
 
 fn run(cluster: &Cluster, command: &str) -> String {
     let output = cluster.cli(&Vec::from_iter(command.split(' ')));
-    assert!(output.status.success(), "{command}: {output:?}");
+    // `undelete` skips the keys whose lease has ended.
+    let code = if command.starts_with("undelete") { 7 } else { 0 };
+    assert_eq!(output.status.code(), Some(code), "{command}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 

@@ -9,7 +9,7 @@ use harness::{Bootstrap, Cluster, documents, test_each_mode, test_size};
 test_each_mode! {
     multi_key_commands_print_a_row_per_key_and_report_missing_keys,
     a_prefix_is_removed_only_with_yes,
-    a_script_continues_after_a_failed_line,
+    a_script_continues_only_after_a_failed_read,
     a_txn_block_in_a_script_runs_atomically,
     the_undo_command_needs_no_variables,
 }
@@ -96,11 +96,11 @@ async fn the_undo_command_needs_no_variables(bootstrap: Bootstrap) {
     assert_eq!(run(&cluster, "get a").0, "1", "{undo}: {output}");
 }
 
-async fn a_script_continues_after_a_failed_line(bootstrap: Bootstrap) {
+async fn a_script_continues_only_after_a_failed_read(bootstrap: Bootstrap) {
     let cluster = Cluster::builder().mode(bootstrap).start().await;
     let text =
         b"\xEF\xBB\xBFSET a 'x y'  # a comment\r\n\n# another\nput b \xff\nget a\nget missing\n\
-                 pug\nget 'a\nput k\nGET b\nget a -o json\nget --help\nget a b";
+                 GET b\nget a -o json\nget --help\nget a b";
     let output = script(&cluster, &[], text);
     let lines: Vec<&[u8]> = output.stdout.split(|byte| *byte == b'\n').collect();
     let errors = String::from_utf8(output.stderr).unwrap();
@@ -109,10 +109,12 @@ async fn a_script_continues_after_a_failed_line(bootstrap: Bootstrap) {
     assert!(String::from_utf8_lossy(lines[4]).contains("\"key\":\"a\""));
     assert!(lines[5].starts_with(b"Print the value of one or more keys"));
     assert_eq!(lines[lines.len() - 3..], [&b"a\tx y"[..], b"b\t\xff", b""]);
-    let failed_lines: Vec<_> = errors.lines().map(|line| line.split(':').next().unwrap()).collect();
-    assert_eq!(failed_lines, ["line 6", "line 7", "line 8", "line 9"], "{errors}");
-    assert!(errors.contains("line 6: not found") && errors.contains("'pug'"), "{errors}");
-    assert_eq!(output.status.code(), Some(2), "expected the highest exit code of all lines");
+    assert_eq!((errors.as_str(), output.status.code()), ("line 6: not found\n", Some(1)));
+    for (line, code) in [("pug", 2), ("get 'a", 2), ("put k", 2), ("put a 1 --if-absent", 8)] {
+        let output = script(&cluster, &[], format!("{line}\ndel a").as_bytes());
+        let (_, error, found) = outcome(&output);
+        assert!(found == Some(code) && error.contains("remaining lines were not run"), "{error}");
+    }
     assert_eq!(
         outcome(&script(&cluster, &[], b"get missing\nget a")),
         ("x y\n", "line 1: not found\n", Some(1))
@@ -136,11 +138,11 @@ async fn a_txn_block_in_a_script_runs_atomically(bootstrap: Bootstrap) {
     let done =
         run_script("txn\nif missing a\nthen\n  put a 1  # first\nelse\n  get a\ncommit\nget a");
     assert_eq!(done, ("then\t2\n1\n".into(), String::new(), 0));
-    let (out, error, code) =
-        run_script("txn\nputt a 2\nput a 3\ncommit\ntxn\nput a 4\nabort\nget a");
-    assert_eq!((out.as_str(), code), ("1\n", 2));
+    assert_eq!(run_script("txn\nput a 4\nabort\nget a"), ("1\n".into(), String::new(), 0));
+    let (out, error, code) = run_script("txn\nputt a 2\nput a 3\ncommit\nget a");
+    assert_eq!((out.as_str(), code), ("", 2));
     assert!(
-        error.starts_with("line 1: the transaction was not sent: error in line 2: "),
+        error.starts_with("error: line 1: the transaction was not sent: error in line 2: "),
         "{error}"
     );
     // A transaction without `commit` is not run, because the script may have been truncated.

@@ -95,8 +95,9 @@ async fn random_trees_are_applied_in_one_revision_next_to_other_writers(mode: Bo
         let trees = [random_tree(&mut rng), random_tree(&mut rng)];
         write_tree(&cluster.path("one"), &trees[0]);
         write_tree(&cluster.path("two"), &trees[1]);
+        let both = async { tokio::join!(apply(&cluster, "one"), apply(&cluster, "two")) };
         let reports = tokio::select! {
-            reports = async { tokio::join!(apply(&cluster, "one"), apply(&cluster, "two")) } => reports,
+            reports = both => reports,
             never = async { loop { heartbeat().await.unwrap(); } } => never,
         };
 
