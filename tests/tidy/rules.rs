@@ -416,7 +416,7 @@ pub(crate) const UNSAFE: &[&str] = &[
     "cli/etcd/config_file/libyaml.rs",
     "cli/etcd/supervisor/child.rs",
     "cli/host/allocator.rs",
-    "compression/dictionary_format.rs",
+    "cli/host/stop.rs",
     "compression/dictionary_format.rs",
     "disk/signals.rs",
     "disk/map.rs",

@@ -85,7 +85,7 @@ pub(super) fn run(arguments: &[OsString]) -> ExitCode {
             let signal = stop::received_signal().filter(|_| ended.is_ok());
             let code = node::finish(ended);
             signal.into_iter().for_each(terminate_by);
-            return code;
+            stop::exit(code)
         }
         Ok(CommandLine::Help) => flags::help(),
         // Scripts take the third word of the only line that contains "Version".

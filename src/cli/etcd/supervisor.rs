@@ -184,7 +184,7 @@ fn finish(outcome: Outcome, failures: u32) -> ! {
     }
     // As the first process of a container, etcd exits with 0 after a graceful shutdown.
     let is_graceful = signal.is_some_and(|it| it == Signal::TERM || it == Signal::INT);
-    process::exit(status.code().unwrap_or(i32::from(!is_graceful)))
+    stop::exit(status.code().map_or(u8::from(!is_graceful), |code| code as u8))
 }
 
 fn enter(stage: Stage) -> ! {
@@ -204,7 +204,7 @@ fn execute_with(variable: &str, value: &str) -> ! {
     block_stop_signals(process::id() == 1);
     let error = command.env(variable, value).exec();
     eprint_line(format_args!("error: cannot execute {}: {error}", command.get_program().display()));
-    process::exit(1)
+    stop::exit(1)
 }
 
 impl Attempt {

@@ -12,7 +12,7 @@ use std::future::pending;
 use std::io::{self, Read};
 use std::sync::OnceLock;
 use std::time::Duration;
-use std::{process, thread};
+use std::{env, process, thread};
 
 use rustix::process::Signal as Number;
 use tokio::runtime::Builder;
@@ -95,16 +95,16 @@ async fn listen(
     tokio::select! {
         Err(when) = wait_for_ack(acked, is_running) => {
             info!("stopped {when}");
-            exit_after_timeout(|| process::exit(0));
+            exit_after_timeout(|| exit(0));
             diagnostics::finish();
-            process::exit(0);
+            exit(0);
         }
         () = second_signal => {}
     }
-    exit_after_timeout(|| process::exit(1));
+    exit_after_timeout(|| exit(1));
     diagnostics::finish();
     eprint_line("error: a second signal aborted the graceful shutdown");
-    process::exit(1);
+    exit(1);
 }
 
 /// Waits until the node starts its graceful shutdown. The error says why it has not.
@@ -119,6 +119,17 @@ async fn wait_for_ack(
         return Err("before startup had completed");
     }
     timeout(STALL_TIMEOUT, acked).await.map(drop).map_err(|_| "while the event loop was stalled")
+}
+
+/// Ends the process without running exit handlers. That of the TLS library aborts the process if
+/// another thread is generating random numbers.
+pub(crate) fn exit(code: u8) -> ! {
+    // An instrumented build writes its profile in an exit handler.
+    if env::var_os("LLVM_PROFILE_FILE").is_some() {
+        process::exit(code.into());
+    }
+    // SAFETY: `_exit` has no preconditions.
+    unsafe { libc::_exit(code.into()) }
 }
 
 /// Calls `end` to terminate the process if it is still running after [`EXIT_TIMEOUT`]. Writing the
