@@ -71,6 +71,16 @@ impl ChildCommand {
         ChildCommand::spawn_in_group(build_command(words, variables).stdin(input))
     }
 
+    /// Starts a command without input, which receives SIGTERM if this process is killed.
+    pub(crate) fn start_dependent(
+        words: &[OsString],
+        variables: &[(&str, Option<OsString>)],
+    ) -> Result<ChildCommand> {
+        let mut command = build_command(words, variables);
+        signals::terminate_with_parent(&mut command);
+        ChildCommand::spawn_in_group(command.stdin(Stdio::null()))
+    }
+
     /// Runs a command without input and output, in a process group that signals to this one do not
     /// reach, and returns its exit code. That group is killed when the future ends or is dropped.
     pub(crate) async fn run_apart(

@@ -15,7 +15,9 @@ use std::{io, ptr};
 
 use procfs::ProcResult;
 use procfs::process::Process;
-use rustix::process::{DumpableBehavior, Pid, Signal as Number, set_dumpable_behavior};
+use rustix::process::{
+    DumpableBehavior, Pid, Signal as Number, set_dumpable_behavior, set_parent_process_death_signal,
+};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
 
@@ -134,6 +136,13 @@ fn listen(number: Number) -> io::Result<Signal> {
         signal_hook_registry::register(raw, move || LAST_TERMINATION.store(raw, Ordering::SeqCst))?;
     }
     signal(SignalKind::from_raw(raw))
+}
+
+/// Makes `command` receive SIGTERM when this process dies.
+pub(super) fn terminate_with_parent(command: &mut Command) {
+    let follow_parent = || Ok(set_parent_process_death_signal(Some(Number::TERM))?);
+    // SAFETY: the closure makes one system call, and does not allocate.
+    unsafe { command.pre_exec(follow_parent) };
 }
 
 /// Makes `command` exit instead of starting if a termination signal has preceded it. Such a signal

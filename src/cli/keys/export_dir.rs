@@ -9,7 +9,6 @@ mod names;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -264,7 +263,7 @@ impl Reload<'_> {
 
     async fn run(&mut self) -> Result {
         if let Some(program) = self.words.first() {
-            let running = ChildCommand::start(self.words, &self.variables, Stdio::null())?;
+            let running = ChildCommand::start_dependent(self.words, &self.variables)?;
             self.forwarder.wait(&running).await;
             if let code @ 1.. = running.exit_code()? {
                 return Err(Failure::failed(format!(

@@ -51,6 +51,13 @@ pub(crate) struct RegisterArgs {
 /// Runs `quicraft register` and returns the exit code.
 pub(crate) fn run(args: RegisterArgs, flags: &ClientFlags) -> Result<u8> {
     let value = args.syntax.read(&args.value, true)?;
+    // The registration replaces a value, so a mistyped command must fail before it.
+    if let Some(program) = args.command.first()
+        && which::which(program) == Err(which::Error::CannotFindBinaryPath)
+    {
+        let program = program.display();
+        return Err(Failure::usage(format!("cannot start {program}: no such executable file")));
+    }
     let flags = &flags.waiting(OutageWait::unlimited());
     flags.with_client(false, async |client, output| {
         // Each of the two receives every signal.

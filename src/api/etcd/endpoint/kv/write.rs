@@ -1,7 +1,10 @@
 //! Writes of `/kv`, which may be conditional.
 
+use std::time::Duration;
+
 use http::{Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
+use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -16,16 +19,25 @@ use crate::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Step, Tx
 use crate::proto::usage::Load;
 use crate::random;
 
+/// How long the rest of an oversized value is read.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
+
 pub(super) async fn put(
     call: &mut Call,
     key: &[u8],
-    body: Body,
+    mut body: Body,
     ttl_s: Option<u64>,
     condition: Option<Condition>,
 ) -> Result<Response<Body>> {
     let bytes_max = call.service().limits.value_bytes_max;
+    let value = Limited::new(&mut body, bytes_max).collect().await;
+    if value.is_err() {
+        // Some clients report a network error if the response interrupts their upload.
+        let discard = async { while let Some(Ok(_)) = body.frame().await {} };
+        let _ = timeout(DISCARD_TIMEOUT, discard).await;
+    }
     // An error that is not a `Status` can only come from the size limit.
-    let value = Limited::new(body, bytes_max).collect().await.map_err(|error| {
+    let value = value.map_err(|error| {
         let text = format!("a value is limited to {bytes_max} bytes");
         let too_large = |_| Error::new(StatusCode::PAYLOAD_TOO_LARGE, text);
         error.downcast::<Status>().map_or_else(too_large, |status| (*status).into())
