@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use crate::cli::console::{Result, eprint_line, terminal_text};
 use crate::client::{Client, Status};
+use crate::proto::report::Report;
 use crate::text::counted;
 
 /// Waits briefly for the node to apply its Raft log, and warns about entries that stay unapplied.
@@ -20,8 +21,17 @@ pub(crate) async fn catch_up(client: &Client) -> Result {
         sleep(POLL_INTERVAL).await;
         status = client.local_status().await?;
     }
-    if let Some(text) = missing(&status, wanted) {
+    let Some(text) = missing(&status, wanted) else { return Ok(()) };
+    // A restart would destroy the only copy of the data of a node that has lost its files.
+    let has_files = |report: Report| !report.is_displaced() && !report.is_withheld;
+    if is_applying(&status, wanted) || client.local_report().await.is_ok_and(has_files) {
         eprint_line(text);
+    } else {
+        eprint_line(format_args!(
+            "{} has no leader, so the result may omit its last writes. Before you stop it, check \
+             with `quicraft status` that it has not lost its files",
+            terminal_text(status.name.as_bytes())
+        ));
     }
     Ok(())
 }

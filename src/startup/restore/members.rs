@@ -105,7 +105,8 @@ impl BackupMembers {
         let voters = self.voter_names();
         if self.voters.is_empty() {
             "the backup records no members, so list all members in [[members]] on every node, and \
-             restore each node without --members-from-backup"
+             restore each node without --members-from-backup. Restore a single node into a new \
+             directory, with --new and --restore"
                 .to_owned()
         } else if self.voter(name).is_some() {
             format!("restore each of {voters} with --members-from-backup")
