@@ -195,16 +195,33 @@ groups:
           description: "Recent writes are not archived, a full backup is overdue, or a node cannot use the target."
           runbook: docs/alerts/BackupFailing.md
 
+      # The listed findings have a critical alert of their own.
+      - alert: HealthFinding
+        expr: |
+          max by (namespace, job, name) (quicraft_finding_severity{
+            severity="bad",
+            name!~"majority_down|no_leader|cut_off|disk_hung"
+          })
+        for: 45s
+        labels:
+          severity: critical
+        annotations:
+          summary: "writes to {{ $labels.job }} are failing or at risk: {{ $labels.name }}"
+          description: "Run `quicraft status` for the affected members and the next step."
+          runbook: docs/alerts/HealthFinding.md
+
       # This covers every finding that is not listed: the listed ones need no action, or have an
       # alert of their own.
       - alert: HealthFinding
         expr: |
           max by (namespace, job, name) (quicraft_finding{
             name!~"healthy|backups|catching_up|turned_away|tcp_fallback",
+            name!~"open_port|volatile_data|slow_disk|slow_cpu|slow_network",
             name!~"archive_behind|backup_overdue|backup_target_unusable|backups_suspended",
             name!~"certificate_expiring|certificate_expired|client_certificate_expiring",
             name!~"majority_down|voter_down|no_leader|no_reserve|disk_hung|disk_nearly_full"
           }) == 1
+          unless on (namespace, job, name) quicraft_finding_severity{severity="bad"}
         for: 10m
         labels:
           severity: warning

@@ -288,3 +288,28 @@ tests:
           - {labels: '{alertname="BackupFailing", namespace="a"}', value: 1}
           - {labels: '{alertname="HealthFinding", namespace="a"}', value: 1}
           - {labels: '{alertname="MemberDown", namespace="a"}', value: 1}
+
+  - name: rejected writes are critical within two minutes, and notices raise no alert
+    interval: 15s
+    input_series:
+      - series: quicraft_finding{namespace="a", job="quicraft", name="store_full"}
+        values: "1x60"
+      - series: quicraft_finding_severity{namespace="a", job="quicraft", name="store_full", severity="bad"}
+        values: "1x60"
+      - series: quicraft_finding{namespace="b", job="quicraft", name="open_port"}
+        values: "1x60"
+      - series: quicraft_finding{namespace="b", job="quicraft", name="volatile_data"}
+        values: "1x60"
+      - series: quicraft_finding{namespace="b", job="quicraft", name="catching_up"}
+        values: "1x60"
+      - series: quicraft_finding_severity{namespace="b", job="quicraft", name="open_port", severity="notice"}
+        values: "1x60"
+    promql_expr_test:
+      - expr: count by (name, namespace, severity) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{name="store_full", namespace="a", severity="critical"}', value: 1}
+      - expr: count by (name, namespace, severity) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples:
+          - {labels: '{name="store_full", namespace="a", severity="critical"}', value: 1}

@@ -124,18 +124,6 @@ pub(super) fn warnings(settings: &Settings, machine: Machine) -> Vec<String> {
         warnings.push("2 members: the cluster is unavailable if either one fails".to_owned());
     }
     let etcd = &settings.etcd;
-    if etcd.root_password_file.is_some() {
-        // The running node warns if authentication is disabled nevertheless.
-    } else if etcd.tls != EtcdTls::Mutual && exposed(etcd).next().is_some() {
-        warnings.push(format!(
-            "clients need no certificate: anyone who can reach {} has full read, write and admin \
-             access",
-            settings.mode().setting("etcd_listen")
-        ));
-    } else if let Some(listener) = exposed(etcd).find(|it| !etcd.is_tls(it)) {
-        warnings
-            .push(format!("anyone who can reach {listener} has full read, write and admin access"));
-    }
     if etcd.policy.min == TlsVersion::V1_2 && !etcd.policy.accepts(TlsVersion::V1_2) {
         warnings.push(no_cipher(settings));
     }

@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use rustix::fs::IFlags;
 
@@ -27,6 +28,11 @@ pub(super) fn allows_direct_io(file: &File) -> bool {
     !is_btrfs(file)
 }
 
+/// Whether the files in `dir` exist only in memory, and so do not survive a restart of the machine.
+pub fn is_volatile(dir: &Path) -> bool {
+    File::open(dir).is_ok_and(|dir| matches!(magic(&dir), TMPFS | RAMFS))
+}
+
 fn is_btrfs(file: &File) -> bool {
     // WAL files inherit this flag from `Disk::overwrite_in_place`.
     let is_nocow = || rustix::fs::ioctl_getflags(file).is_ok_and(|it| it.contains(IFlags::NOCOW));
@@ -41,5 +47,6 @@ fn magic(file: &File) -> u32 {
 const EXT4: u32 = 0xEF53;
 const XFS: u32 = 0x5846_5342;
 const TMPFS: u32 = 0x0102_1994;
+const RAMFS: u32 = 0x8584_58F6;
 const BTRFS: u32 = 0x9123_683E;
 const OVERLAY: u32 = 0x794C_7630;

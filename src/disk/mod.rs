@@ -47,6 +47,7 @@ use std::sync::Arc;
 
 pub use aligned_buffer::AlignedBuffer;
 pub use counted::{CountedDisk, IoCounters};
+pub use file_system::is_volatile;
 pub use guard::DirGuard;
 pub use memory::{MemDisk, SectorFate};
 pub use new_file::{NewFile, PacedWriter, parent, resolve_links, write_new};

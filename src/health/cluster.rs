@@ -4,7 +4,7 @@ use super::facts::{ClusterState, MemberView};
 use super::finding::{Name, finding, with_command};
 use super::quorum::{Quorum, WriteAvailability};
 use super::restart_hint::start;
-use crate::proto::report::{Finding, Peer, Severity};
+use crate::proto::report::{Behind, Finding, Peer, Severity};
 use crate::text;
 
 pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
@@ -284,30 +284,48 @@ fn partitioned(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     found.collect()
 }
 
+/// Whether a running follower lacks entries that are more than a second old, or has not caught up
+/// since an outage. Writes would have to wait for it if another voter stopped.
+pub(super) fn is_lagging(facts: &ClusterState, quorum: &Quorum<'_>, seen: &MemberView) -> bool {
+    let (Ok(report), Some(status)) = (&seen.report, seen.active_status()) else { return false };
+    if facts.behind(seen.member.id).is_some() {
+        return true;
+    }
+    // Without a quorum, or in a partition, another finding explains the state.
+    let is_apart = status.leader.is_none() && report.leaderless_ms >= Some(LEADERLESS_MS);
+    let leader = quorum.leader.filter(|it| it.member.id != seen.member.id);
+    let leader = leader.filter(|_| quorum.accepts_writes() && !is_apart && !facts.is_foreign(seen));
+    leader.is_some_and(|leader| {
+        let due = leader.report.as_ref().map_or(0, |it| it.earlier_commit_index);
+        let follows = status.leader == Some(leader.member.id);
+        !follows || report.is_catching_up || status.durable_index < due
+    })
+}
+
 /// Findings for lagging members. Members that are down get a separate finding.
 fn behind(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
-    let late = facts.members.iter().filter_map(|seen| {
-        seen.active_status()?;
-        let behind = facts.behind(seen.member.id)?;
-        Some((text::sanitize_fragment(&seen.member.name), behind, facts.lacking(seen, behind)))
-    });
-    let found = late.filter_map(|(name, behind, entries)| {
+    let late = facts.members.iter().filter(|seen| is_lagging(facts, quorum, seen));
+    let found = late.map(|seen| {
+        let name = text::sanitize_fragment(&seen.member.name);
+        let recent =
+            Behind { entries: facts.lag(seen).filter(|lag| *lag > 0), ..Behind::default() };
+        let behind = facts.behind(seen.member.id).unwrap_or(&recent);
+        let entries = facts.lacking(seen, behind);
         let lacks = match entries {
             Some(1) => format!("{name} is 1 entry behind"),
             Some(entries) => format!("{name} is {} entries behind", grouped(entries)),
             None => format!("{name} is behind"),
         };
         let comes = match behind.left_ms {
-            Some(left_ms) => Some(format!("(about {} s left)", grouped(left_ms / 1000 + 1))),
-            None if behind.gets_snapshot => Some("from a snapshot".to_owned()),
-            None => None,
+            Some(left_ms) => Some(format!(" (about {} s left)", grouped(left_ms / 1000 + 1))),
+            None if behind.gets_snapshot => Some(" from a snapshot".to_owned()),
+            None => (behind.for_ms < STUCK_MS).then(String::new),
         };
         let found = match comes {
             Some(how) => {
-                let text = format!("{lacks} and is catching up {how}");
+                let text = format!("{lacks} and is catching up{how}");
                 finding(Name::CatchingUp, Severity::Good, vec![name], text)
             }
-            None if behind.for_ms < STUCK_MS => return None,
             None => {
                 let text = format!("{lacks} and is not catching up: {}", write_effect(quorum));
                 let why = behind
@@ -318,7 +336,7 @@ fn behind(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
                 Finding { reasons, ..finding(Name::Behind, severity(quorum), vec![name], text) }
             }
         };
-        Some(with_command(found, "quicraft status --watch", "anywhere"))
+        with_command(found, "quicraft status --watch", "anywhere")
     });
     found.collect()
 }
@@ -380,5 +398,5 @@ pub(super) fn grouped(number: u64) -> String {
 
 /// Time without a leader before it is reported. Longer than a startup or an election.
 const LEADERLESS_MS: u64 = 3000;
-/// Time a follower may lag before it is reported, which allows measuring its catch-up rate.
+/// Time a follower may lag without progress before it counts as stuck.
 const STUCK_MS: u64 = 5000;

@@ -135,6 +135,17 @@ impl ClusterState {
         }
     }
 
+    /// Makes the followers' lag known even if the leader has sent only its status. They must then
+    /// have the entries up to `index`, which is the leader's commit index unless it is already set.
+    pub fn require_entries(&mut self, index: &mut Option<u64>) {
+        let reports = self.members.iter_mut().filter_map(|view| view.report.as_mut().ok());
+        for report in reports.filter(|it| it.status.role == RoleName::Leader && !it.is_withheld) {
+            if report.earlier_commit_index == 0 {
+                report.earlier_commit_index = *index.get_or_insert(report.status.commit_index);
+            }
+        }
+    }
+
     /// Number of entries that are committed on any node but not yet applied by this member. `None`
     /// while the member is loading or repairing its data.
     pub fn lag(&self, view: &MemberView) -> Option<u64> {

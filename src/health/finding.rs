@@ -85,6 +85,20 @@ pub enum Name {
     FilesUnusable,
     /// A revoked node may still have the intermediate CA's key.
     CaKeyExposed,
+    /// A member's fsyncs have been slow for several seconds.
+    SlowDisk,
+    /// A member's event loop has been delayed for several seconds.
+    SlowCpu,
+    /// The link between two members has been slow or lossy for several seconds.
+    SlowNetwork,
+    /// Other machines get full access without credentials.
+    OpenPort,
+    /// A member's etcd port is closed, because the root user has no password yet.
+    AwaitingRoot,
+    /// A member's data directory is held in memory.
+    VolatileData,
+    /// Writes are rejected until the cluster reaches the lowest supported feature level.
+    LevelTooLow,
 }
 
 impl Name {
@@ -132,6 +146,13 @@ impl Name {
             Name::LinkDown => ("link_down", "recover.md#nodes-cannot-reach-each-other"),
             Name::AddressLost => ("address_lost", "membership.md#change-a-nodes-address"),
             Name::TcpFallback => ("tcp_fallback", "tune.md#network"),
+            Name::SlowDisk => ("slow_disk", "alerts/SlowDisk.md"),
+            Name::SlowCpu => ("slow_cpu", "alerts/SlowRequests.md"),
+            Name::SlowNetwork => ("slow_network", "tune.md#network"),
+            Name::OpenPort => ("open_port", "security.md#etcd-users-and-permissions"),
+            Name::AwaitingRoot => ("awaiting_root", "security.md#etcd-users-and-permissions"),
+            Name::VolatileData => ("volatile_data", "guarantees.md"),
+            Name::LevelTooLow => ("level_too_low", "upgrade.md#feature-levels"),
             Name::Backups => ("backups", "backup.md"),
             Name::ArchiveBehind => ("archive_behind", "alerts/BackupFailing.md"),
             Name::BackupOverdue => ("backup_overdue", "alerts/BackupFailing.md"),

@@ -15,7 +15,7 @@
 //! | `quicraft status --check` | the first one on standard error; [`Evaluation::code`] is the exit code |
 //! | `quicraft health -o json` | `findings[].name`, as evaluated by the node at that endpoint |
 //! | `GET /api/v1/status` of the status page | `findings[].name` and `writes` |
-//! | `GET /metrics` | `quicraft_finding{name="voter_down"} 1`; 0 for each inactive finding |
+//! | `GET /metrics` | `quicraft_finding{name="voter_down"} 1`, 0 if inactive; `quicraft_finding_severity` |
 //! | `/readyz`, `/health`, gRPC health, `etcdctl endpoint health` | they fail while [`Evaluation::are_writes_stalled`] |
 //! | logs | `WARN … finding=voter_down` when one appears, `INFO … finding=voter_down` when it is resolved |
 //!
@@ -36,7 +36,9 @@ mod quorum;
 mod resources;
 mod restart_hint;
 mod separate_clusters;
+mod setup;
 mod signer_keys;
+mod slowness;
 #[cfg(test)]
 mod tests;
 
@@ -68,6 +70,8 @@ pub struct Evaluation {
     pub can_elect: bool,
     /// Number of additional voter failures that the cluster can tolerate.
     pub tolerance: usize,
+    /// The name of a voter that is lagging, so that no other voter should be stopped yet.
+    pub lagging_voter: Option<String>,
     /// The findings, most urgent first.
     pub findings: Vec<Finding>,
     /// The clients that use a certificate although its renewal is overdue.
@@ -84,6 +88,10 @@ pub fn evaluate(facts: &ClusterState) -> Evaluation {
     findings.extend(links::findings(facts, &quorum, &findings));
     findings.extend(resources::findings(facts, &quorum));
     findings.extend(cluster::symptoms(facts, &quorum));
+    findings.extend(slowness::findings(facts));
+    findings.extend(setup::findings(facts));
+    let lagging = quorum.voters.iter().find(|voter| cluster::is_lagging(facts, &quorum, voter));
+    let lagging_voter = cluster::names(lagging.copied()).pop();
     let expiring_clients = clients::expiring(facts);
     findings.extend(clients::findings(facts, &expiring_clients));
     findings.extend(signer_keys::findings(facts));
@@ -91,6 +99,7 @@ pub fn evaluate(facts: &ClusterState) -> Evaluation {
     let of_backups = backups.as_ref().map(|it| it.findings(quorum.accepts_writes()));
     let of_backups = of_backups.unwrap_or_default();
     if !facts.is_withheld()
+        && lagging_voter.is_none()
         && findings.iter().chain(&of_backups).all(|finding| finding.severity >= Severity::Notice)
     {
         findings.push(cluster::healthy(facts, &quorum));
@@ -113,6 +122,7 @@ pub fn evaluate(facts: &ClusterState) -> Evaluation {
         are_writes_stalled: quorum.are_writes_stalled(facts),
         can_elect: quorum.can_elect(facts),
         tolerance: quorum.tolerance(),
+        lagging_voter,
         findings,
         expiring_clients,
         backup: backups.as_ref().map(BackupReports::status),
@@ -120,9 +130,13 @@ pub fn evaluate(facts: &ClusterState) -> Evaluation {
 }
 
 impl Evaluation {
-    /// The most urgent finding, if it is a warning or worse.
+    /// The most urgent finding if it is a warning or worse, or else that of a lagging voter.
     pub fn problem(&self) -> Option<&Finding> {
-        self.findings.first().filter(|finding| finding.severity <= Severity::Warning)
+        self.findings.iter().find(|finding| {
+            let is_catching_up = finding.name == Name::CatchingUp.as_str();
+            finding.severity <= Severity::Warning
+                || is_catching_up && finding.members == self.lagging_voter.as_slice()
+        })
     }
 
     /// The exit code of a health check: 0 if healthy, 3 if writes are blocked, otherwise 4.

@@ -3,6 +3,7 @@
 mod backups;
 mod clients;
 mod hung_disks;
+mod lasting;
 mod links;
 mod states;
 

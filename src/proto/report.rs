@@ -4,6 +4,8 @@
 //! on a dedicated stream. Both bodies are JSON. Readers ignore unknown fields, so the contents may
 //! differ between versions.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::backup::BackupReport;
@@ -65,6 +67,21 @@ pub struct Report {
     pub leaderless_ms: Option<u64>,
     /// How long the leader's oldest uncommitted entry has waited for a quorum; 0 if there is none.
     pub uncommitted_ms: Option<u64>,
+    /// The node's commit index of one to two seconds ago; 0 if it is unknown.
+    pub earlier_commit_index: u64,
+    /// Whether the node serves no linearizable reads, because it has yet to catch up.
+    pub is_catching_up: bool,
+    /// Whether the node rejects writes until the cluster reaches the lowest supported level.
+    pub is_below_floor: bool,
+    /// What has been slow for several seconds.
+    pub slowness: Slowness,
+    /// The listeners at which other machines get full access without credentials.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub open_listeners: Vec<String>,
+    /// Whether the etcd port is closed until the root user of a new cluster exists.
+    pub awaits_root: bool,
+    /// Whether the data directory is on a file system that is held in memory.
+    pub is_volatile: bool,
     /// Whether the store is full, so that writes that add data are rejected.
     pub is_store_full: Option<bool>,
     /// The ID of the member whose `store_max` limits the store, if it is smaller than this node's.
@@ -124,6 +141,20 @@ pub struct Report {
     pub backup: Option<BackupReport>,
     /// The node's evaluation of cluster health, most urgent first.
     pub findings: Vec<Finding>,
+}
+
+/// The worst recent value of each measurement that has been too high for several seconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Slowness {
+    /// The duration of WAL fsyncs.
+    pub sync_ms: Option<u64>,
+    /// The delay of the event loop.
+    pub delay_ms: Option<u64>,
+    /// The round-trip time to other members, by ID.
+    pub round_trip_ms: BTreeMap<u64, u64>,
+    /// The packet loss to other members, by ID.
+    pub lost_percent: BTreeMap<u64, u64>,
 }
 
 /// A reason for which a delete cannot be undone.
@@ -309,6 +340,18 @@ pub enum Severity {
     /// The cluster is healthy.
     #[default]
     Good,
+}
+
+impl Severity {
+    /// The name that programs read.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Severity::Bad => "bad",
+            Severity::Warning => "warning",
+            Severity::Notice => "notice",
+            Severity::Good => "good",
+        }
+    }
 }
 
 /// A client and its connections.

@@ -5,9 +5,9 @@
 //! nodes.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -30,6 +30,8 @@ struct State {
     cuts: Vec<Vec<AtomicBool>>,
     /// The packet loss rate, in percent.
     loss_percent: AtomicU64,
+    /// For each node, the limit of the traffic to it.
+    throttles: Vec<Mutex<Option<Throttle>>>,
     packets: AtomicU64,
     delay: Duration,
     stopped: AtomicBool,
@@ -47,8 +49,16 @@ impl Relay {
         let cuts = (0..n).map(|_| (0..n).map(|_| AtomicBool::new(false)).collect()).collect();
         let stopped = AtomicBool::new(false);
         let (loss_percent, packets) = Default::default();
-        let state =
-            Arc::new(State { ports: ports.to_vec(), cuts, loss_percent, packets, delay, stopped });
+        let throttles = (0..n).map(|_| Mutex::default()).collect();
+        let state = Arc::new(State {
+            ports: ports.to_vec(),
+            cuts,
+            loss_percent,
+            throttles,
+            packets,
+            delay,
+            stopped,
+        });
         let mut front_ports = Vec::new();
         let mut threads = Vec::new();
         for to in 0..n {
@@ -92,6 +102,12 @@ impl Relay {
         self.state.cuts[from][to].store(cut, Ordering::Relaxed);
     }
 
+    /// Limits the traffic to `node`, or removes that limit. Excess packets are dropped.
+    pub fn set_rate(&self, node: usize, bytes_per_second: Option<u32>) {
+        let throttle = |bytes_per_second| Throttle { bytes_per_second, free_at: Instant::now() };
+        *self.state.throttles[node].lock().unwrap() = bytes_per_second.map(throttle);
+    }
+
     /// Sets the packet loss rate of all links, in percent.
     pub fn set_loss(&self, percent: u64) {
         self.state.loss_percent.store(percent, Ordering::Relaxed);
@@ -119,7 +135,9 @@ impl State {
             // The error is a read timeout or an ICMP "port unreachable".
             let Ok((len, source)) = socket.recv_from(&mut buffer) else { continue };
             let Some((from, to, link)) = route(source.port()) else { continue };
-            if !self.cuts[from][to].load(Ordering::Relaxed) && !self.should_drop() {
+            let fits =
+                || self.throttles[to].lock().unwrap().as_mut().is_none_or(|it| it.admit(len));
+            if !self.cuts[from][to].load(Ordering::Relaxed) && !self.should_drop() && fits() {
                 link.send(&buffer[..len]);
             }
         }
@@ -129,6 +147,25 @@ impl State {
     fn should_drop(&self) -> bool {
         let number = self.packets.fetch_add(1, Ordering::Relaxed);
         Rng::new(number).below(100) < self.loss_percent.load(Ordering::Relaxed)
+    }
+}
+
+/// A token bucket that holds 100 ms of traffic.
+struct Throttle {
+    bytes_per_second: u32,
+    /// When the link will have sent all admitted packets.
+    free_at: Instant,
+}
+
+impl Throttle {
+    fn admit(&mut self, bytes: usize) -> bool {
+        let now = Instant::now();
+        let is_admitted = self.free_at <= now + Duration::from_millis(100);
+        if is_admitted {
+            let time = Duration::from_secs(bytes as u64) / self.bytes_per_second;
+            self.free_at = self.free_at.max(now) + time;
+        }
+        is_admitted
     }
 }
 

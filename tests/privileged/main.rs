@@ -348,7 +348,7 @@ async fn slow_disk(log_io: &str) {
         slow += 1;
         tokio::time::sleep(Duration::from_millis(670)).await;
     }
-    let recovered = "the disk of n1 is back to normal after";
+    let recovered = "s: slow disk (n1)";
     until("disk recovery", async || cluster.log(0).contains(recovered).then_some(())).await;
     let log = cluster.log(0);
     let disk_lines = log.lines().filter(|line| line.contains("slow put"));

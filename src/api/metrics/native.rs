@@ -1,5 +1,6 @@
 //! Collects the metrics under Quicraft's names: Raft, peers, storage, clients and the process.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Families;
@@ -95,6 +96,10 @@ fn add_role(families: &mut Families, service: &Service, status: &Status) {
     let current = service.monitoring.findings.newest().findings;
     for name in Name::all().map(Name::as_str) {
         findings.set([name], current.iter().any(|finding| finding.name == name));
+    }
+    let severities = families.add("quicraft_finding_severity");
+    for (name, severity) in BTreeSet::from_iter(current.iter().map(|it| (&it.name, it.severity))) {
+        severities.set([name.as_str(), severity.as_str()], true);
     }
 }
 

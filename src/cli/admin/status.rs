@@ -34,8 +34,8 @@ pub(crate) struct StatusArgs {
     #[arg(long)]
     pub(crate) watch: bool,
     /// Exit with code 0 only if the cluster is healthy: 3 if writes are blocked, and 4 for any
-    /// other problem, such as a member down, a full disk or an expiring certificate. Waits up to
-    /// --timeout for an election
+    /// other problem, such as a member that is down or catching up, a full disk or an expiring
+    /// certificate. Waits up to --timeout for an election, or for a voter to catch up
     #[arg(long)]
     pub(crate) check: bool,
 }
@@ -95,16 +95,23 @@ pub(crate) async fn run(
     }
 }
 
-/// Queries and evaluates all nodes. If `waits` is set, polls until a pending election has finished.
+/// Queries and evaluates all nodes. If `waits` is set, polls during an election or a catch-up.
 async fn query(client: &Client, waits: bool, before: &ClusterState) -> (ClusterState, Evaluation) {
     let deadline = Instant::now() + client.timeout();
+    let mut first_commit_index = None;
     loop {
         let mut facts = health::collect(client).await;
         facts.remember(before);
+        if waits {
+            facts.require_entries(&mut first_commit_index);
+        }
         let evaluation = evaluate(&facts);
-        let is_over =
-            evaluation.accepts_writes || !evaluation.can_elect || Instant::now() >= deadline;
-        if is_over || !waits {
+        let is_pending = if evaluation.accepts_writes {
+            evaluation.problem().is_some_and(|it| it.name == Name::CatchingUp.as_str())
+        } else {
+            evaluation.can_elect
+        };
+        if !waits || !is_pending || Instant::now() >= deadline {
             return (facts, evaluation);
         }
         tokio::time::sleep(ELECTION_POLL).await;

@@ -41,7 +41,7 @@ impl Settings {
         errors
     }
 
-    fn verified_peers(&self) -> Option<&PeerFiles> {
+    pub(crate) fn verified_peers(&self) -> Option<&PeerFiles> {
         self.etcd_member.as_ref()?.peer_files.as_ref().filter(|it| it.verifies_peers)
     }
 }

@@ -10,6 +10,7 @@ use crate::compression::Compressor;
 use crate::disk::CountedDisk;
 use crate::enrollment::Issuer;
 use crate::lock::Mutex;
+use crate::metrics::Metrics;
 use crate::node::{Admission, Predecessors};
 use crate::quic::Keyring;
 use crate::server::admin::node_joins;
@@ -17,6 +18,7 @@ use crate::server::limits::Limits;
 use crate::server::limits::working::WorkingMemory;
 use crate::server::monitoring::Monitoring;
 use crate::server::monitoring::expiry::ExternalCertificates;
+use crate::server::monitoring::exposure::Exposure;
 use crate::server::service::confinement::AccessRules;
 use crate::server::service::etcd_ids::IdSources;
 use crate::server::service::former_data::FormerData;
@@ -56,29 +58,7 @@ impl Service {
             membership.set_revocations(&metadata.enrollment.revocations);
         }
         let limits = limits(settings, gates, state.published.status.store_bytes);
-        let monitoring = Monitoring {
-            traffic: Traffic::default(),
-            undelivered: TransferFailures::default(),
-            slow_clients: SlowClients::new(settings.slow_request, &metrics, overview.activity()),
-            prefixes: Default::default(),
-            slow_syncs: SlowSyncs::default(),
-            probe_cache: ProbeCache::default(),
-            recorder: Recorder::default(),
-            trends: Trends::default(),
-            external_certificates: ExternalCertificates::new(settings),
-            findings: Findings::default(),
-            outage: watch::Sender::new(Some(Outage::Starting)),
-            is_behind: false.into(),
-            backups: Default::default(),
-            start: overview.start.clone(),
-            started: Instant::now(),
-            lost_address: Mutex::default(),
-            unreadable_values: Default::default(),
-            certificate_error: Arc::default(),
-            file_errors: Mutex::default(),
-            backup_target_error: Mutex::default(),
-            has_signer_key: false.into(),
-        };
+        let monitoring = monitoring(settings, overview, &metrics);
         let enrollment = EnrollmentServices {
             issuer: Issuer::new(settings.certs.clone(), settings.certificate_life),
             dial_back: DialBack::new(peer_endpoint, &settings.members),
@@ -116,6 +96,35 @@ impl Service {
             enrollment,
             ui: UiAccess { http: settings.http.clone(), tokens: Arc::clone(&overview.tokens) },
         }
+    }
+}
+
+fn monitoring(settings: &Settings, overview: &Overview, metrics: &Arc<Metrics>) -> Monitoring {
+    Monitoring {
+        traffic: Traffic::default(),
+        undelivered: TransferFailures::default(),
+        slow_clients: SlowClients::new(settings.slow_request, metrics, overview.activity()),
+        prefixes: Default::default(),
+        slow_syncs: SlowSyncs::default(),
+        slowness: Mutex::default(),
+        exposure: Exposure::of(settings),
+        is_volatile: crate::disk::is_volatile(&settings.data),
+        probe_cache: ProbeCache::default(),
+        recorder: Recorder::default(),
+        trends: Trends::default(),
+        external_certificates: ExternalCertificates::new(settings),
+        findings: Findings::default(),
+        outage: watch::Sender::new(Some(Outage::Starting)),
+        is_behind: false.into(),
+        backups: Default::default(),
+        start: overview.start.clone(),
+        started: Instant::now(),
+        lost_address: Mutex::default(),
+        unreadable_values: Default::default(),
+        certificate_error: Arc::default(),
+        file_errors: Mutex::default(),
+        backup_target_error: Mutex::default(),
+        has_signer_key: false.into(),
     }
 }
 

@@ -7,6 +7,7 @@ pub(super) mod backups;
 pub(super) mod checks;
 mod day;
 pub(super) mod expiry;
+pub(crate) mod exposure;
 pub(super) mod findings;
 pub(super) mod outage;
 pub(super) mod recorder;
@@ -25,7 +26,7 @@ use std::time::Instant;
 use tokio::sync::watch;
 
 use crate::lock::Mutex;
-use crate::proto::report::Start;
+use crate::proto::report::{Slowness, Start};
 use crate::server::PrefixSampler;
 
 /// What a node records about itself, its peers and its clients.
@@ -39,6 +40,11 @@ pub struct Monitoring {
     pub slow_clients: slow::SlowClients,
     /// Recent slow fsyncs of this node and its followers.
     pub(crate) slow_syncs: syncs::SlowSyncs,
+    /// The sustained causes of slow requests.
+    pub(crate) slowness: Mutex<Slowness>,
+    pub(crate) exposure: exposure::Exposure,
+    /// Whether the data directory is on a file system that is held in memory.
+    pub(crate) is_volatile: bool,
     /// The cached result of the last readiness check.
     pub(crate) probe_cache: checks::ProbeCache,
     pub(crate) recorder: recorder::Recorder,

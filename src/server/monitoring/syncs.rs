@@ -25,18 +25,9 @@ pub(crate) struct LogSyncs {
     pub(crate) ended_ns: u64,
 }
 
-/// Recent slow fsyncs of this node and its followers.
+/// Recent slow fsyncs of this node and its followers, oldest first.
 #[derive(Default)]
-pub(crate) struct SlowSyncs(Mutex<BTreeMap<NodeId, MemberSyncs>>);
-
-/// The slow fsyncs reported by one member.
-#[derive(Default)]
-struct MemberSyncs {
-    /// The reported fsyncs, oldest first.
-    times: VecDeque<SyncTime>,
-    /// The longest fsync since the last call to `take_worst`.
-    worst_ns: u64,
-}
+pub(crate) struct SlowSyncs(Mutex<BTreeMap<NodeId, VecDeque<SyncTime>>>);
 
 impl LogSyncs {
     /// Records the log's last and durable indexes for the event-loop iteration that started at
@@ -67,8 +58,7 @@ impl SlowSyncs {
     /// Records a slow fsync reported by a member.
     pub(crate) fn record(&self, from: NodeId, time: SyncTime) {
         let mut reported = self.0.lock();
-        let MemberSyncs { times, worst_ns } = reported.entry(from).or_default();
-        *worst_ns = (*worst_ns).max(nanos(&time));
+        let times = reported.entry(from).or_default();
         times.push_back(time);
         if times.len() > REPORTS_MAX {
             times.pop_front();
@@ -78,20 +68,14 @@ impl SlowSyncs {
     /// A member's fsync time for this entry, or 0 if it was fast.
     pub(crate) fn of(&self, member: NodeId, entry: Index) -> u64 {
         let reported = self.0.lock();
-        let times = reported.get(&member).map(|reported| &reported.times);
-        let newest = times.into_iter().flatten().rev();
+        let newest = reported.get(&member).into_iter().flatten().rev();
         let mut newest = newest.take_while(|time| time.last >= entry);
         newest.find(|time| time.first <= entry).map_or(0, nanos)
     }
 
-    /// Returns each member's longest fsync since the last call, and forgets unmonitored members.
-    pub(crate) fn take_worst(&self, is_watched: impl Fn(NodeId) -> bool) -> Vec<(NodeId, u64)> {
-        let mut reported = self.0.lock();
-        reported.retain(|&id, _| is_watched(id));
-        reported
-            .iter_mut()
-            .map(|(&id, reported)| (id, std::mem::take(&mut reported.worst_ns)))
-            .collect()
+    /// Forgets the members that are no longer monitored.
+    pub(crate) fn retain(&self, is_watched: impl Fn(NodeId) -> bool) {
+        self.0.lock().retain(|&id, _| is_watched(id));
     }
 }
 
@@ -167,9 +151,7 @@ mod tests {
         let of = |entry| syncs.of(node, Index(entry));
         assert_eq!((of(newest + 4), of(newest + 5), of(newest - 5)), (newest * 1000, 0, 0));
         assert_eq!((of(10), syncs.of(NodeId(3), Index(newest))), (0, 0), "forgotten, and unknown");
-        assert_eq!(syncs.take_worst(|_| true), [(node, newest * 1000)]);
-        assert_eq!(syncs.take_worst(|_| true), [(node, 0)]);
-        assert_eq!(syncs.take_worst(|_| false), []);
+        syncs.retain(|_| false);
         assert!(syncs.0.lock().is_empty());
     }
 }

@@ -19,6 +19,8 @@ pub(crate) struct Trends(Mutex<Seconds>);
 #[derive(Default)]
 struct Seconds {
     leaderless_since: Option<u64>,
+    /// The commit index at the last sample but one, and at the last.
+    commits: [u64; 2],
     /// The leader's last log index at each recent sample.
     ends: VecDeque<u64>,
     /// The time and last log index of each sample whose entries are still uncommitted.
@@ -44,9 +46,10 @@ impl Trends {
                 seconds.leaderless_since.get_or_insert(now_ms);
             }
         }
+        seconds.commits = [seconds.commits[1], status.commit_index];
         if status.role != RoleName::Leader {
-            let leaderless_since = seconds.leaderless_since;
-            *seconds = Seconds { leaderless_since, ..Seconds::default() };
+            let Seconds { leaderless_since, commits, .. } = *seconds;
+            *seconds = Seconds { leaderless_since, commits, ..Seconds::default() };
             return;
         }
         let is_new = seconds.waiting.back().is_none_or(|&(_, end)| end < status.last_log_index);
@@ -75,6 +78,11 @@ impl Trends {
                 }
             }
         }
+    }
+
+    /// The commit index of one to two seconds ago.
+    pub(crate) fn earlier_commit_index(&self) -> u64 {
+        self.0.lock().commits[0]
     }
 
     /// How long the node has been without a leader.

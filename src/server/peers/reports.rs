@@ -25,7 +25,8 @@ use crate::server::activity::{clock_ms, wall_clock_ms};
 use crate::server::admin::client_list::expiring_clients;
 use crate::server::admin::signer_keys::{removed_holders, revoked_holders};
 use crate::server::admission::separate_peers::own_origin;
-use crate::server::{Service, TransferState};
+use crate::server::monitoring::Monitoring;
+use crate::server::{Outage, Service, TransferState};
 use crate::task;
 use crate::{diagnostics, disk, quic, text};
 
@@ -123,10 +124,7 @@ pub(crate) fn own_report(service: &Service, query: Question) -> Report {
         limit_rejections: service.limits.accounts.etcd.rejections(),
         clients: service.limits.accounts.clients(),
         start: Some(service.monitoring.start.clone()),
-        silent_ms: Some(service.activity.stall_time().as_millis() as u64),
         disk_wait_ms,
-        leaderless_ms: Some(service.monitoring.trends.leaderless_ms(steady_ms)),
-        uncommitted_ms: Some(service.monitoring.trends.uncommitted_ms(steady_ms)),
         is_store_full: Some(numbers.is_store_full),
         store_available_bytes: Some(numbers.store_available_bytes),
         restorable_bytes: Some(numbers.restorable_bytes),
@@ -153,6 +151,30 @@ pub(crate) fn own_report(service: &Service, query: Question) -> Report {
         peers: Some(peers(service, steady_ms)),
         backup: service.monitoring.backups.report(numbers.log_base),
         findings: service.monitoring.findings.newest().findings,
+        ..lasting_conditions(service, steady_ms)
+    }
+}
+
+/// Adds the delays and the risks that do not end with a single request to [`cluster_identity`].
+fn lasting_conditions(service: &Service, now_ms: u64) -> Report {
+    let Monitoring { trends, slowness, exposure, is_volatile, .. } = &service.monitoring;
+    let (outage, awaits_root) = (service.outage(), service.awaits_root());
+    let needs_password = awaits_root || service.metadata().is_none_or(|it| it.has_auth);
+    let slowness = slowness.lock().clone();
+    Report {
+        silent_ms: Some(service.activity.stall_time().as_millis() as u64),
+        leaderless_ms: Some(trends.leaderless_ms(now_ms)),
+        uncommitted_ms: Some(trends.uncommitted_ms(now_ms)),
+        earlier_commit_index: trends.earlier_commit_index(),
+        is_catching_up: matches!(
+            outage,
+            Some(Outage::Starting | Outage::Behind | Outage::ReceivingSnapshot)
+        ),
+        is_below_floor: outage == Some(Outage::BelowFloor),
+        slowness,
+        open_listeners: exposure.open_listeners(needs_password),
+        awaits_root,
+        is_volatile: *is_volatile,
         ..cluster_identity(service)
     }
 }

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 test_native_and_etcd! {
     network_latency_is_reported_as_the_cause,
     a_lossy_network_is_not_blamed_on_a_disk,
-    the_leader_reports_a_slow_follower_disk,
+    a_slow_follower_disk_is_a_finding,
     a_slow_client_is_reported_as_the_cause,
     a_slow_etcd_client_is_reported_as_the_cause,
 }
@@ -75,11 +75,10 @@ async fn a_lossy_network_is_not_blamed_on_a_disk(mode: Bootstrap) {
     cluster.relay.as_ref().unwrap().set_loss(30);
     let at = format!(" cause=network at=n{} ", follower + 1);
     write_until(&cluster, &[" WARN slow put took_ms=", &at]).await;
-    let lossy = format!("the network to n{} is slow: packet loss is up to ", follower + 1);
-    write_until(&cluster, &[&lossy]).await;
+    write_until(&cluster, &["is slow: packet loss is up to ", "slow_network"]).await;
 }
 
-async fn the_leader_reports_a_slow_follower_disk(mode: Bootstrap) {
+async fn a_slow_follower_disk_is_a_finding(mode: Bootstrap) {
     let mut cluster = builder(mode, "election_timeout = \"3s\"\n").size(3).start().await;
     let follower = sole_follower(&mut cluster).await;
     let client = cluster.client().await;
@@ -95,15 +94,13 @@ async fn the_leader_reports_a_slow_follower_disk(mode: Bootstrap) {
         sleep(Duration::from_millis(250)).await;
         drop(suspended);
         put.await.unwrap().unwrap();
-        let log = cluster.log(leader);
-        (log.contains(&slow) && log.contains(&persistent)).then_some(())
+        let is_logged = cluster.log(follower).contains(&persistent);
+        (is_logged && cluster.log(leader).contains(&slow)).then_some(())
     })
     .await;
-    // Only the leader receives the disk latencies of other nodes.
-    client.manage(&Manage::Transfer { to: follower as u64 + 1 }).await.unwrap();
-    let closing =
-        format!("no longer monitoring the disk of {name}: this node is no longer the leader");
-    until(&closing, async || cluster.log(leader).contains(&closing).then_some(())).await;
+    assert_eq!(cluster.until_finding("slow_disk").await["members"][0], name);
+    let resolved = format!("slow disk ({name})");
+    until(&resolved, async || cluster.log(follower).contains(&resolved).then_some(())).await;
 }
 
 /// Starts a node with large values. Returns the cluster and its etcd and HTTP addresses.

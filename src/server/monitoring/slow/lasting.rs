@@ -1,31 +1,28 @@
-//! Detects sustained causes of slow requests, and logs when each one starts and ends.
+//! Detects sustained causes of slow requests, for the node's health report.
 //!
 //! | cause | measurement |
 //! |---|---|
-//! | disk | WAL fsync latency of this node and, on the leader, of its followers |
+//! | disk | WAL fsync latency of this node |
 //! | network | round-trip time and packet loss to each peer |
 //! | cpu | delay of this node's event loop |
 //!
 //! The driver calls this module after each turn. A second is slow if a latency in it exceeded
 //! `slow_request`, or if [`LOST_PERCENT`] of the packets were lost. A cause starts when
 //! [`SLOW_SECONDS`] of the last [`SECONDS`] were slow, and ends when none of them was.
-//!
-//! Every start message is followed by an end message, or by one that explains why this node no
-//! longer monitors the cause.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 use std::time::Duration;
 
 use crate::metrics::{BUCKETS, Metrics, WalMetrics, bound};
 use crate::node::Node;
+use crate::proto::report::Slowness;
 use crate::raft::{NodeId, RoleKind};
+use crate::server::Traffic;
+use crate::server::monitoring::Monitoring;
 use crate::server::settings::setup::TICK;
-use crate::server::{SlowSyncs, Traffic};
 
-/// Detects and logs sustained causes of slow requests.
 pub(crate) struct SustainedCauses {
-    /// The slow-request threshold; 0 disables the log.
+    /// The slow-request threshold; 0 disables the detection.
     limit_ns: u64,
     second: u64,
     /// Start time of the last event-loop iteration.
@@ -41,13 +38,13 @@ pub(crate) struct SustainedCauses {
     windows: BTreeMap<Measure, SlidingWindow>,
 }
 
-/// A monitored quantity, with the name of the node that it refers to.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+/// A monitored quantity.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Measure {
-    Disk(String),
-    Cpu(String),
-    RoundTrips(String),
-    LostPackets(String),
+    Disk,
+    Cpu,
+    RoundTrips(NodeId),
+    LostPackets(NodeId),
 }
 
 impl SustainedCauses {
@@ -73,8 +70,7 @@ impl SustainedCauses {
         now_ns: u64,
         node: &Node,
         metrics: &Metrics,
-        traffic: &Traffic,
-        syncs: &SlowSyncs,
+        monitoring: &Monitoring,
     ) {
         let due_ns = self.last_turn_ns + TICK_NS * u64::from(self.due_ticks);
         let late_ns = now_ns.saturating_sub(due_ns);
@@ -87,108 +83,61 @@ impl SustainedCauses {
         }
         self.second = second;
         self.late_ns = (0, self.late_ns.0);
+        // Only the leader receives the fsync times of other nodes.
+        let (core, leads) = (node.core(), node.role() == RoleKind::Leader);
+        let is_watched = |id| id == core.id() || leads && core.membership().is_member(id);
+        monitoring.slow_syncs.retain(is_watched);
         if self.limit_ns == 0 {
             return;
         }
         let synced = SyncHistogram::of(&metrics.log);
         let sync_ns = synced.worst_since(&self.synced).max(metrics.log.running_ns(now_ns));
         self.synced = synced;
-        let measured = self.measure(sync_ns, node, traffic, syncs);
-        let leads = node.role() == RoleKind::Leader;
-        self.windows.retain(|measure, window| {
-            let is_watched = measured.contains_key(measure);
-            // If this measurement was logged as slow, log that it is no longer monitored.
-            if !is_watched && window.since.is_some() {
-                tracing::info!("no longer monitoring {measure}: {}", measure.end(leads));
-            }
-            is_watched
-        });
-        for (measure, worst) in measured {
+        let measured = self.measure(sync_ns, node, &monitoring.traffic);
+        *monitoring.slowness.lock() = self.observe(measured);
+    }
+
+    /// Adds the measurements of a second, and returns those that have been slow.
+    fn observe(&mut self, measured: BTreeMap<Measure, u64>) -> Slowness {
+        self.windows.retain(|measure, _| measured.contains_key(measure));
+        let mut slowness = Slowness::default();
+        for (measure, value) in measured {
             let limit = match measure {
                 Measure::LostPackets(_) => LOST_PERCENT,
                 _ => self.limit_ns,
             };
-            match self.windows.entry(measure.clone()).or_default().observe(worst, limit) {
-                None => {}
-                Some(Transition::Started { worst }) => {
-                    tracing::warn!("{measure} is slow: {}", measure.describe(worst));
-                }
-                Some(Transition::Ended { after_s }) => {
-                    tracing::info!("{measure} is back to normal after {after_s} s");
-                }
+            let window = self.windows.entry(measure).or_default();
+            let Some(worst) = window.observe(value, limit) else { continue };
+            let worst_ms = worst / 1_000_000;
+            match measure {
+                Measure::Disk => slowness.sync_ms = Some(worst_ms),
+                Measure::Cpu => slowness.delay_ms = Some(worst_ms),
+                Measure::RoundTrips(id) => slowness.round_trip_ms.extend([(id.0, worst_ms)]),
+                Measure::LostPackets(id) => slowness.lost_percent.extend([(id.0, worst)]),
             }
         }
+        slowness
     }
 
     /// The worst value of each measurement in the past second.
-    fn measure(
-        &mut self,
-        sync_ns: u64,
-        node: &Node,
-        traffic: &Traffic,
-        syncs: &SlowSyncs,
-    ) -> BTreeMap<Measure, u64> {
-        let own = node.core().id();
+    fn measure(&mut self, sync_ns: u64, node: &Node, traffic: &Traffic) -> BTreeMap<Measure, u64> {
         let members = node.core().membership();
-        let mut measured = BTreeMap::from([
-            (Measure::Cpu(node.name_of(own)), self.late_ns.1),
-            (Measure::Disk(node.name_of(own)), sync_ns),
-        ]);
-        // Only the leader receives the fsync times of other nodes.
-        let leads = node.role() == RoleKind::Leader;
-        for (id, worst_ns) in syncs.take_worst(|id| id == own || leads && members.is_member(id)) {
-            measured.entry(Measure::Disk(node.name_of(id))).or_insert(worst_ns);
-        }
+        let mut measured =
+            BTreeMap::from([(Measure::Cpu, self.late_ns.1), (Measure::Disk, sync_ns)]);
         let mut packets = BTreeMap::new();
         for id in members.members() {
             let Some(link) = traffic.link(id) else { continue };
             let path = link.stats().path;
             let round_trip_ns = u64::try_from(path.rtt.as_nanos()).unwrap_or(u64::MAX);
-            measured.insert(Measure::RoundTrips(node.name_of(id)), round_trip_ns);
+            measured.insert(Measure::RoundTrips(id), round_trip_ns);
             let before = self.packets.get(&id);
             let now = (path.sent_packets, path.lost_packets);
             let lost = lost_percent(before.copied().unwrap_or_default(), now);
-            measured.insert(Measure::LostPackets(node.name_of(id)), lost);
+            measured.insert(Measure::LostPackets(id), lost);
             packets.insert(id, now);
         }
         self.packets = packets;
         measured
-    }
-}
-
-impl Measure {
-    /// Describes the worst measured value, for the log message.
-    fn describe(&self, worst: u64) -> String {
-        let time = Duration::from_millis(worst / 1_000_000);
-        match self {
-            Measure::Disk(_) => format!("fsyncs take up to {time:?}"),
-            Measure::Cpu(_) => format!("the event loop is delayed by up to {time:?}"),
-            Measure::RoundTrips(_) => format!("round trips take up to {time:?}"),
-            Measure::LostPackets(_) => format!("packet loss is up to {worst}%"),
-        }
-    }
-
-    /// The reason this node no longer receives this measurement.
-    fn end(&self, leads: bool) -> String {
-        match self {
-            Measure::Disk(node) if leads => format!("{node} is no longer a member"),
-            Measure::Disk(node) => {
-                format!("this node is no longer the leader; see the logs of {node}")
-            }
-            _ => "not connected".to_owned(),
-        }
-    }
-}
-
-impl fmt::Display for Measure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Measure::Disk(node) => write!(f, "the disk of {node}"),
-            Measure::Cpu(node) => write!(f, "the CPU of {node}"),
-            Measure::RoundTrips(node) | Measure::LostPackets(node) => {
-                write!(f, "the network to {node}")
-            }
-        }
     }
 }
 
@@ -227,53 +176,26 @@ impl SyncHistogram {
 /// The last few seconds of one latency or packet loss measurement, to detect sustained slowness.
 #[derive(Debug, Default)]
 struct SlidingWindow {
-    /// Number of seconds observed so far.
-    second: u64,
     /// The worst value in each recent second, newest first.
     worst: VecDeque<u64>,
-    /// The second at which the measurement became slow; `None` unless it is logged as slow.
-    since: Option<u64>,
-    /// The most recent second in which the measurement exceeded its threshold.
-    last_slow: u64,
-}
-
-/// The start or end of a period of sustained slowness, which is logged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Transition {
-    /// A slow episode started. `worst` is the highest value in the window.
-    Started { worst: u64 },
-    /// The slow episode ended, having lasted `after_s` seconds.
-    Ended { after_s: u64 },
+    is_slow: bool,
 }
 
 impl SlidingWindow {
-    /// Adds the worst value of the past second (0 if none), and returns any state change.
-    fn observe(&mut self, worst: u64, limit: u64) -> Option<Transition> {
-        self.second += 1;
+    /// Adds the worst value of the past second (0 if none). While the measurement is slow, returns
+    /// the worst value in the window.
+    fn observe(&mut self, worst: u64, limit: u64) -> Option<u64> {
         self.worst.push_front(worst);
         self.worst.truncate(SECONDS);
-        if worst >= limit {
-            self.last_slow = self.second;
-        }
-        let slow = || (0..).zip(&self.worst).filter(|(_, worst)| **worst >= limit);
-        match self.since {
-            None if slow().count() >= SLOW_SECONDS => {
-                self.since = slow().map(|(ago, _)| self.second - ago).min();
-                let worst = self.worst.iter().copied().max().unwrap_or_default();
-                Some(Transition::Started { worst })
-            }
-            Some(since) if slow().count() == 0 => {
-                self.since = None;
-                Some(Transition::Ended { after_s: self.last_slow - since + 1 })
-            }
-            None | Some(_) => None,
-        }
+        let slow_seconds = self.worst.iter().filter(|worst| **worst >= limit).count();
+        self.is_slow = slow_seconds >= if self.is_slow { 1 } else { SLOW_SECONDS };
+        self.worst.iter().copied().max().filter(|_| self.is_slow)
     }
 }
 
 /// Length of the sliding window, in seconds.
 const SECONDS: usize = 10;
-/// Seconds in the sliding window that must exceed the threshold before slowness is logged.
+/// Seconds in the sliding window that must exceed the threshold before slowness is reported.
 const SLOW_SECONDS: usize = 5;
 const SECOND_NS: u64 = 1_000_000_000;
 /// The packet loss threshold. A healthy network loses less than 1%.
@@ -286,12 +208,12 @@ const TICK_NS: u64 = TICK.as_nanos() as u64;
 mod tests {
     use super::*;
 
-    /// Feeds one latency digit per second to a sliding window with threshold 5, and returns each
-    /// start or end of slowness with the second at which it occurred.
-    fn changes(seconds: &str) -> Vec<(usize, Transition)> {
+    /// Feeds one latency digit per second to a sliding window with threshold 5, and returns the
+    /// result of each second as a digit, or as a dot if it is not slow.
+    fn results(seconds: &str) -> String {
         let mut window = SlidingWindow::default();
-        let times = seconds.bytes().map(|digit| u64::from(digit - b'0'));
-        (1..).zip(times).filter_map(|(at, time)| Some((at, window.observe(time, 5)?))).collect()
+        let results = seconds.bytes().map(|digit| window.observe(u64::from(digit - b'0'), 5));
+        results.map(|worst| worst.map_or(".".to_owned(), |worst| worst.to_string())).collect()
     }
 
     #[test]
@@ -313,22 +235,18 @@ mod tests {
     }
 
     #[test]
-    fn a_sustained_cause_is_logged_at_its_start_and_end() {
-        let begins = |at, worst| (at, Transition::Started { worst });
-        let ends = |at, after_s| (at, Transition::Ended { after_s });
+    fn a_cause_is_reported_from_its_fifth_second_until_it_has_left_the_window() {
         for (seconds, expected) in [
-            ("", vec![]),
-            ("11411111411", vec![]),
-            ("99991111111111111", vec![]),
-            ("9111119111119111119111119", vec![]),
-            ("55555", vec![begins(5, 5)]),
-            ("005060708090", vec![begins(11, 9)]),
-            ("999999999999999999", vec![begins(5, 9)]),
-            ("666660000000000", vec![begins(5, 6), ends(15, 5)]),
-            ("66666000000000600000000000", vec![begins(5, 6), ends(25, 15)]),
-            ("6666600000000006666600", vec![begins(5, 6), ends(15, 5), begins(20, 6)]),
+            ("11411111411", "..........."),
+            ("99991111111111111", "................."),
+            ("9111119111119111119111119", "........................."),
+            ("55555", "....5"),
+            ("005060708090", "..........99"),
+            ("666660000000000", "....6666666666."),
+            ("66666000000000700000000000", "....66666666667777777777.."),
+            ("6666600000000006666600", "....6666666666.....666"),
         ] {
-            assert_eq!(changes(seconds), expected, "{seconds}");
+            assert_eq!(results(seconds), expected, "{seconds}");
         }
     }
 

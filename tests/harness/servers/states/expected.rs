@@ -141,7 +141,8 @@ impl Deployment {
             mismatches
                 .push(format!("quicraft status on a terminal omits {:?}: {shown}", finding.text));
         }
-        let code = match (&json["takes_writes"], sources::is_broken(&report.findings)) {
+        let is_broken = sources::is_broken(&report.findings) || json["problem"].is_string();
+        let code = match (&json["takes_writes"], is_broken) {
             (takes_writes, _) if takes_writes != true => 3,
             (_, true) => 4,
             (_, false) => 0,
@@ -260,7 +261,8 @@ fn all_expected(actual: &[String], expected: &[&str], matches: fn(&str, &str) ->
         expected.starts_with('?') || actual.iter().any(|actual| matches(actual, expected))
     };
     let is_expected = |actual: &String| {
-        expected.iter().any(|expected| matches(actual, expected.trim_start_matches('?')))
+        DEPENDS_ON_MACHINE.iter().any(|name| actual.starts_with(name))
+            || expected.iter().any(|expected| matches(actual, expected.trim_start_matches('?')))
     };
     expected.iter().all(is_present) && actual.iter().all(is_expected)
 }
@@ -296,6 +298,8 @@ fn is_informational(name: &str) -> bool {
     ["healthy", "catching_up", "turned_away"].contains(&name.trim_start_matches('?'))
 }
 
+/// Findings that the load or the file systems of the machine may add to any state.
+const DEPENDS_ON_MACHINE: [&str; 4] = ["slow_disk", "slow_cpu", "slow_network", "volatile_data"];
 /// The time within which all sources must report a state, even on a busy machine.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(40);
 /// On a busy machine a round takes many seconds, so the timeout alone would allow too few rounds.

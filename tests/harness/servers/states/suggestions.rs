@@ -7,8 +7,20 @@ use super::sources::Finding;
 use crate::documents::run_until;
 
 /// The findings that never suggest a command, and so need no test of one.
-pub const WITHOUT_COMMAND: &[&str] =
-    &["no_reserve", "not_started", "address_lost", "tcp_fallback", "backups"];
+pub const WITHOUT_COMMAND: &[&str] = &[
+    "no_reserve",
+    "not_started",
+    "address_lost",
+    "tcp_fallback",
+    "backups",
+    "slow_disk",
+    "slow_cpu",
+    "slow_network",
+    "open_port",
+    "awaiting_root",
+    "volatile_data",
+    "level_too_low",
+];
 /// The findings for which a test calls [`Deployment::start_as_suggested`].
 const STARTING_A_NODE: &[&str] = &["healthy", "voter_down", "majority_down", "learner_down"];
 const NATIVE_ADVICE: &str = "quicraft node,quicraft token,quicraft cert,--join,--rejoin,\
