@@ -252,10 +252,15 @@ impl DataCommand {
 
     /// Whether a single node serves the command without a quorum, as it does a `--local` read.
     pub(super) fn is_local(&self) -> bool {
+        self.is_local_read()
+            || matches!(self, DataCommand::Top(_) | DataCommand::Du(_) | DataCommand::Ui(_))
+    }
+
+    /// Whether the command has the `--local` flag.
+    pub(super) fn is_local_read(&self) -> bool {
         match self {
             DataCommand::Get(args) => args.local,
             DataCommand::Scan(args) => args.local,
-            DataCommand::Top(_) | DataCommand::Du(_) | DataCommand::Ui(_) => true,
             _ => false,
         }
     }

@@ -201,7 +201,7 @@ pub fn main() -> ExitCode {
     };
     let done = match command {
         Command::Cluster(args) => host::cluster::run(&args),
-        Command::Node(args) => return host::node::run(*args),
+        Command::Node(args) => host::node::run(*args),
         Command::Etcd(args) => return etcd::run(&args.flags),
         Command::Cert(command) => admin::cert::run(command),
         Command::Login(args) => admin::login::run(&args),
@@ -375,6 +375,7 @@ fn run_client_command(command: ClientCommand, matches: &ArgMatches) -> Result<u8
             command.check()?;
             // A local read must be served by one of the given endpoints, not by another member.
             let is_local = command.is_local();
+            flags.takes_nearest = command.is_local_read();
             let flags = flags.waiting(command.outage_wait());
             flags.with_client(is_local, async |client, output| {
                 command.run(client, &flags, output).await

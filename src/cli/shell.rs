@@ -2,7 +2,7 @@
 //!
 //! Lines use the grammar of the command line, with the quoting rules of `shell_words`. On a
 //! terminal, the shell offers history and completion, and prints how long each command took. All
-//! lines share one connection and one session.
+//! lines share one session.
 //!
 //! In a script, a failure is reported with its line number. The script stops at a failed write and
 //! at an invalid line, because later lines may depend on it, and if the cluster is unreachable or
@@ -11,6 +11,7 @@
 //! remaining lines run without output.
 
 mod completion;
+mod session;
 
 use std::io::{self, BufRead, BufReader, IsTerminal, Stdin};
 use std::path::PathBuf;
@@ -24,6 +25,7 @@ use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
 
 use self::completion::Completions;
+use self::session::Session;
 use crate::cli::console::{
     ClientFlags, Failure, Format, Output, Result, eprint_line, one_line, print_line, shell_words,
     terminal_text, usage_error,
@@ -79,18 +81,20 @@ enum LineCommand {
 pub(super) fn run(args: ShellArgs, flags: &ClientFlags) -> Result<u8> {
     flags.with_client(false, async |client, output| {
         let output = Output { in_shell: true, ..*output };
-        if io::stdin().is_terminal() {
-            interactive(client, flags, &output).await.map(|()| 0)
+        let session = Session::new(client, flags);
+        let done = if io::stdin().is_terminal() {
+            interactive(&session, &output).await.map(|()| 0)
         } else {
-            run_script(args, client, flags, &output).await
-        }
+            run_script(args, &session, &output).await
+        };
+        session.close().await;
+        done
     })
 }
 
 fn run_script<'a>(
     args: ShellArgs,
-    client: &'a Client,
-    flags: &'a ClientFlags,
+    session: &'a Session<'a>,
     output: &'a Output,
 ) -> LocalBoxed<'a, Result<u8>> {
     Box::pin(async move {
@@ -109,7 +113,7 @@ fn run_script<'a>(
                 Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
                     is_read = command.reads() && !matches!(command, DataCommand::Export(_));
                     let output = with_format(output, format);
-                    run_command(command, &mut input, client, flags, &output).await
+                    run_command(command, &mut input, session, &output).await
                 }
                 Ok(None) => Ok(()),
                 Err(failure) => Err(failure),
@@ -160,13 +164,12 @@ impl ScriptInput {
 async fn run_command(
     command: DataCommand,
     input: &mut ScriptInput,
-    client: &Client,
-    flags: &ClientFlags,
+    session: &Session<'_>,
     output: &Output,
 ) -> Result {
     let args = match command {
         DataCommand::Txn(args) if args.is_stdin() => args,
-        other => return other.run(client, flags, output).await,
+        other => return session.run(other, output).await,
     };
     let mut script = Script::new(args.syntax);
     let mut first_error = None;
@@ -190,7 +193,7 @@ async fn run_command(
         let text = format!("the transaction was not sent: error in line {line}: {reason}");
         return Err(Failure::usage(text));
     }
-    DataCommand::Txn(args.with_txn(script.finish())).run(client, flags, output).await
+    session.run(DataCommand::Txn(args.with_txn(script.finish())), output).await
 }
 
 /// Applies the `-o` flag of a single line to the shell's output settings.
@@ -221,12 +224,9 @@ fn stops_script(failure: &Failure) -> bool {
     }
 }
 
-fn interactive<'a>(
-    client: &'a Client,
-    flags: &'a ClientFlags,
-    output: &'a Output,
-) -> LocalBoxed<'a, Result> {
+fn interactive<'a>(session: &'a Session<'a>, output: &'a Output) -> LocalBoxed<'a, Result> {
     Box::pin(async move {
+        let Session { client, flags, .. } = *session;
         let config = Config::builder().completion_type(CompletionType::List).build();
         let mut editor = Editor::with_config(config).map_err(terminal_failure)?;
         let mut definition = definition();
@@ -268,7 +268,7 @@ fn interactive<'a>(
                         other => Some(other),
                     };
                     if let Some(command) = command {
-                        run_timed(command, client, flags, &with_format(output, format)).await;
+                        run_timed(command, session, &with_format(output, format)).await;
                     }
                 }
                 Ok(None) => {}
@@ -318,14 +318,14 @@ async fn prompt_txn(editor: &Terminal, mut script: Script) -> Option<Txn> {
     }
 }
 
-async fn run_timed(command: DataCommand, client: &Client, flags: &ClientFlags, output: &Output) {
+async fn run_timed(command: DataCommand, session: &Session<'_>, output: &Output) {
     let begin = Instant::now();
     let interrupted = if command.reads() { "interrupted" } else { "interrupted: outcome unknown" };
     // Ctrl-C cancels the command but does not exit the shell.
     let result = tokio::select! {
         // Poll the command first: if it handles Ctrl-C itself, its result takes precedence.
         biased;
-        result = command.run(client, flags, output) => result,
+        result = session.run(command, output) => result,
         _ = tokio::signal::ctrl_c() => Err(Failure::usage(interrupted)),
     };
     let took = begin.elapsed();

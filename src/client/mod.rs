@@ -476,7 +476,15 @@ impl Client {
         let mut is_reached = false;
         let mut until = deadline;
         while let Ok(Some(result)) = timeout_at(until, dials.join_next()).await {
+            if let Ok(Ok(link)) = &result {
+                self.inner.routes.on_response(link);
+            }
             match result {
+                Ok(Ok(_)) if self.inner.routes.lacks_nearest() && !dials.is_empty() => {
+                    is_reached = true;
+                    until = until.min(Instant::now() + head_start);
+                    continue;
+                }
                 Ok(Ok(_)) if !is_reached => {
                     is_reached = true;
                     let grace = OTHER_ENDPOINTS_TIMEOUT + 2 * self.inner.routes.rtt();
@@ -519,7 +527,7 @@ impl Client {
     async fn connect_first(&self) -> bool {
         let routes = &self.inner.routes;
         // The members do not list their etcd URLs, so only a dial shows an endpoint's cluster.
-        if routes.uses_etcd_port() {
+        if routes.uses_etcd_port() || routes.takes_nearest {
             return false;
         }
         let Some(first) = routes.endpoints().into_iter().next() else { return false };

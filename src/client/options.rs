@@ -186,6 +186,13 @@ impl Builder {
         self
     }
 
+    /// Like [`Builder::pinned`], but starts with the endpoint that responds first.
+    #[cfg(feature = "server")]
+    pub(crate) fn nearest(mut self) -> Builder {
+        self.routing = Routing::Nearest;
+        self
+    }
+
     /// Lets a follower serve the first read, for a process that may send no other request.
     #[cfg_attr(not(feature = "server"), allow(dead_code))]
     pub(crate) fn with_shortcut(mut self) -> Builder {

@@ -53,6 +53,7 @@ mod value_repair;
 mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 pub use addresses::Peer;
 pub use admission::{Admission, PeerRejection};
@@ -402,6 +403,11 @@ impl Node {
     /// The Raft core, for inspection.
     pub fn core(&self) -> &Raft {
         &self.raft
+    }
+
+    /// See [`Raft::set_round_trips`].
+    pub fn set_round_trips(&mut self, round_trips: BTreeMap<raft::NodeId, Duration>) {
+        self.raft.set_round_trips(round_trips);
     }
 
     pub fn applied(&self) -> (Index, u64) {

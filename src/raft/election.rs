@@ -1,7 +1,9 @@
 //! Leader election: pre-vote (thesis 9.6), votes (Raft 5.2, 5.4.1) and leadership transfer (thesis
 //! 3.10).
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use super::ack_timer::AckTimer;
 use super::effects::Write;
@@ -322,16 +324,24 @@ impl Raft {
         }
     }
 
-    /// The recently active voter with the highest match index, preferably an unrestricted one.
+    /// Sets the round-trip times to the peers. They only affect the choice of a transferee.
+    pub fn set_round_trips(&mut self, round_trips: BTreeMap<NodeId, Duration>) {
+        self.round_trips = round_trips;
+    }
+
+    /// The recently active voter with the highest match index, preferably an unrestricted one. The
+    /// nearest one wins a tie.
     pub(super) fn best_transferee(&self) -> Option<NodeId> {
         let timeout = self.config.election_ticks;
         let Role::Leader(leader) = &self.role else { return None };
         let voters = &self.log.membership().voters;
         let alive = leader.peers.iter().filter(|(_, peer)| peer.silent_ticks < timeout);
         let candidates = alive.filter(|(id, _)| voters.contains(id));
-        candidates
-            .max_by_key(|(id, peer)| (!self.restrictions.contains_key(id), peer.match_index))
-            .map(|(&id, _)| id)
+        let best = candidates.max_by_key(|(id, peer)| {
+            let nearness = self.round_trips.get(id).map(Reverse);
+            (!self.restrictions.contains_key(id), peer.match_index, nearness)
+        });
+        best.map(|(&id, _)| id)
     }
 
     /// Sends `TimeoutNow` to the transferee once it has all entries.

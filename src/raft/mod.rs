@@ -55,6 +55,7 @@ mod types;
 mod write_streak;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 pub use commit_notice::NOTICE_ROUND;
 pub use effects::{Effects, Refused, Write};
@@ -138,6 +139,7 @@ pub struct Raft {
     /// See [`Event::Withdraw`].
     is_withdrawn: bool,
     restrictions: BTreeMap<NodeId, Restriction>,
+    round_trips: BTreeMap<NodeId, Duration>,
     random_state: u64,
 }
 
@@ -201,6 +203,7 @@ impl Raft {
             suspicion: None,
             is_withdrawn: false,
             restrictions: BTreeMap::new(),
+            round_trips: BTreeMap::new(),
             random_state,
         };
         if is_behind {

@@ -1,6 +1,7 @@
 //! The voters change only if the new quorum can commit.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quicraft::raft::{Change, Contact, DataId, Event, NodeId, Restriction, RoleKind};
 
@@ -125,4 +126,20 @@ fn a_crash_and_a_full_disk_together_prevent_a_removal_from_five_voters() {
     tick(&mut cluster, TIMEOUT);
     assert!(cluster.take_trace().contains("node 2 lacks memory or disk space"));
     assert_writable(&mut cluster, 5);
+}
+
+#[test]
+fn distance_breaks_a_tie_between_transferees() {
+    for (near, far, restricted, expected) in
+        [(N2, N3, None, N2), (N3, N2, None, N3), (N2, N3, Some(N2), N3)]
+    {
+        let mut cluster = cluster(3);
+        tick(&mut cluster, 20);
+        let round_trips = [(near, 1), (far, 200)].map(|(id, ms)| (id, Duration::from_millis(ms)));
+        cluster.node(N1).raft.set_round_trips(round_trips.into());
+        restricted.into_iter().for_each(|id| fill_disk(&mut cluster, id));
+        cluster.step(N1, Event::Transfer(None));
+        cluster.stabilize();
+        assert_eq!(cluster.node(expected).raft.role(), RoleKind::Leader);
+    }
 }

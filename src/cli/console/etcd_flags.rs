@@ -5,6 +5,7 @@
 
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
 use clap::Args;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
@@ -134,7 +135,12 @@ impl EtcdFlags {
         Ok(match (self.password, user.split_once(':')) {
             (Some(password), _) => credentials.user(user, password),
             (None, Some((name, password))) => credentials.user(name, password),
-            (None, None) => credentials.user(user, prompt_for_password()?),
+            (None, None) => {
+                // A command may connect several times.
+                static TYPED: OnceLock<String> = OnceLock::new();
+                let password = TYPED.get().cloned().map_or_else(prompt_for_password, Ok)?;
+                credentials.user(user, TYPED.get_or_init(|| password).clone())
+            }
         })
     }
 }

@@ -49,6 +49,8 @@ pub(crate) struct ClientFlags {
     etcd: EtcdFlags,
     /// Whether the command moves too little data to gain from larger datagrams.
     pub(crate) is_brief: bool,
+    /// Whether a pinned client starts with the endpoint that responds first.
+    pub(crate) takes_nearest: bool,
     pub(crate) outage_wait: OutageWait,
 }
 
@@ -107,11 +109,17 @@ impl ClientFlags {
         ClientFlags { outage_wait, ..self.clone() }
     }
 
-    fn connect(&self, pinned: bool) -> LocalBoxed<'_, Result<Client>> {
+    /// Connects to the cluster. See [`ClientFlags::with_client`] for `pinned`.
+    pub(crate) fn connect(&self, pinned: bool) -> LocalBoxed<'_, Result<Client>> {
         Box::pin(async move {
             stderr::show_warnings();
             let open = async |builder: Result<Builder>| -> Result<Client> {
-                Ok(Client::open(if pinned { builder?.pinned() } else { builder? }).await?)
+                let builder = match (pinned, self.takes_nearest) {
+                    (false, _) => builder?,
+                    (true, false) => builder?.pinned(),
+                    (true, true) => builder?.nearest(),
+                };
+                Ok(Client::open(builder).await?)
             };
             let mut selected = pin!(open(self.builder()));
             if self.uses_etcd_port() || !self.has_scheme("https://") {
@@ -391,6 +399,7 @@ mod tests {
             output: Format::Text,
             etcd: EtcdFlags::default(),
             is_brief: false,
+            takes_nearest: false,
             outage_wait: OutageWait::none(),
         };
         let text = flags.builder().unwrap_err().to_string();

@@ -17,7 +17,7 @@ pub(crate) struct GetArgs {
     /// Keys to read
     #[arg(allow_negative_numbers = true, required = true, value_name = "KEY")]
     pub(crate) keys: Vec<OsString>,
-    /// Read from a single node without requiring a quorum; the result may be stale
+    /// Read from the endpoint that responds first, without a quorum; the result may be stale
     #[arg(long)]
     pub(crate) local: bool,
     /// Read at this revision; 0 means the latest

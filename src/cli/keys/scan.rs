@@ -121,7 +121,7 @@ pub(crate) struct ScanArgs {
     /// Print only the number of keys or, with --depth, of rows
     #[arg(long, conflicts_with = "keys_only")]
     pub(crate) count: bool,
-    /// Read from a single node without requiring a quorum; the result may be stale
+    /// Read from the endpoint that responds first, without a quorum; the result may be stale
     #[arg(long)]
     pub(crate) local: bool,
     /// Read at this revision; 0 means the latest

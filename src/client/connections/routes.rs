@@ -60,6 +60,8 @@ pub(in crate::client) enum Routing {
     Shortcut,
     /// Only to the user's configured endpoints.
     Pinned,
+    /// Likewise, starting with the endpoint that responds first.
+    Nearest,
 }
 
 /// The client's view of the cluster, and its connection pool.
@@ -68,6 +70,8 @@ pub(in crate::client) struct Routes {
     transport: Transport,
     /// Whether requests go only to the user's configured endpoints, instead of to the leader.
     pub(in crate::client) is_pinned: bool,
+    /// See [`Routing::Nearest`].
+    pub(in crate::client) takes_nearest: bool,
     /// Whether [`Routes::take_shortcut`] may still return a connection.
     has_shortcut: AtomicBool,
     /// The last known leader. Tasks that wait for a leader subscribe to it.
@@ -88,7 +92,8 @@ impl Routes {
         routing: Routing,
     ) -> Arc<Routes> {
         let state = Mutex::new(State { endpoints, ..State::default() });
-        let is_pinned = routing == Routing::Pinned;
+        let takes_nearest = routing == Routing::Nearest;
+        let is_pinned = takes_nearest || routing == Routing::Pinned;
         let has_shortcut = AtomicBool::new(routing == Routing::Shortcut);
         let leader = watch::Sender::new(None);
         let leader_search = Semaphore::new(1);
@@ -99,6 +104,7 @@ impl Routes {
             Routes {
                 transport,
                 is_pinned,
+                takes_nearest,
                 has_shortcut,
                 leader,
                 leader_search,
@@ -169,6 +175,18 @@ impl Routes {
             self.forget_leader(leader);
         }
         result
+    }
+
+    /// Notes that an endpoint has responded. A node that is still joining has no data to read.
+    pub(in crate::client) fn on_response(&self, link: &Arc<Link>) {
+        if self.takes_nearest && link.hello.applied_index > 0 {
+            self.state.lock().leader_link.get_or_insert_with(|| Arc::clone(link));
+        }
+    }
+
+    /// Whether the client is still waiting for an endpoint that can serve its local reads.
+    pub(in crate::client) fn lacks_nearest(&self) -> bool {
+        self.takes_nearest && self.state.lock().leader_link.is_none()
     }
 
     /// Returns, for one read, a connection to a follower if there is none to the leader yet.

@@ -84,6 +84,7 @@ impl Driver {
                     self.replay_until = None;
                     self.service.activity.enter(Phase::Stopping);
                     stopping_since = Some(Instant::now());
+                    self.update_round_trips();
                     input.transfer = true;
                 }
                 () = self.service.inbox.notifier.notified() => {}
@@ -268,13 +269,7 @@ impl Driver {
         self.report(output);
         self.notices.log_due(&self.node, &self.service.auditor);
         let Service { metrics, monitoring, .. } = &*self.service;
-        self.causes.update(
-            started_ns,
-            &self.node,
-            metrics,
-            &monitoring.traffic,
-            &monitoring.slow_syncs,
-        );
+        self.causes.update(started_ns, &self.node, metrics, monitoring);
         self.check_leaderless();
         self.first_member.poll(&self.node, self.links.context(), input.clock_ms);
         self.check_consistency(output)?;
@@ -379,6 +374,13 @@ impl Driver {
         }
     }
 
+    fn update_round_trips(&mut self) {
+        let traffic = &self.service.monitoring.traffic;
+        let members = self.node.core().membership().members().into_iter();
+        let round_trips = members.filter_map(|id| Some((id, traffic.link(id)?.rtt()))).collect();
+        self.node.set_round_trips(round_trips);
+    }
+
     /// Passes the current leader and membership to the peer links and to connection admission.
     fn follow_members(&mut self) {
         let leader = self.node.leader().map(|leader| (leader, self.node.term()));
@@ -388,6 +390,8 @@ impl Driver {
         if self.members != Some(version) {
             self.members = Some(version);
             self.links.follow(self.node.peers());
+            // A leader that has been removed transfers its leadership.
+            self.update_round_trips();
             let members = self.node.member_infos();
             self.service.published().members = members;
             self.service.membership.admission.send_replace(Arc::new(Admission::of(&self.node)));

@@ -7,6 +7,7 @@ use harness::{Bootstrap, Cluster, test_native_and_etcd};
 use rustix::process::{Pid, Signal, kill_process};
 
 test_native_and_etcd! {
+    a_local_read_in_the_shell_is_served_by_the_given_endpoint,
     status_watch_exits_with_the_code_of_the_last_state,
     the_exit_code_and_summary_report_which_nodes_are_down,
 }
@@ -83,4 +84,21 @@ async fn status_watch_exits_with_the_code_of_the_last_state(mode: Bootstrap) {
         assert!(rest.is_empty() || rest.ends_with('\n'), "{rest:?}");
         assert_eq!(child.wait().unwrap().code(), Some(code));
     }
+}
+
+async fn a_local_read_in_the_shell_is_served_by_the_given_endpoint(mode: Bootstrap) {
+    let mut cluster = Cluster::builder().mode(mode).size(3).relay().start().await;
+    let client = cluster.client().await;
+    client.put("key", "old").await.unwrap();
+    cluster.converge().await;
+    let stale = (cluster.leader().await + 1) % 3;
+    cluster.relay.as_ref().unwrap().isolate(stale, true);
+    client.put("key", "new").await.unwrap();
+
+    std::fs::write(cluster.path("script"), "get key --local\n").unwrap();
+    let script = std::fs::File::open(cluster.path("script")).unwrap();
+    let mut shell = cluster.command();
+    let output =
+        shell.args(["shell", "--endpoints", &cluster.endpoint(stale)]).stdin(script).output();
+    assert_eq!(output.unwrap().stdout, b"old\n");
 }

@@ -96,6 +96,7 @@ impl GivenFlags {
             output: self.output,
             etcd,
             is_brief: false,
+            takes_nearest: false,
             outage_wait: OutageWait::none(),
         })
     }
