@@ -37,6 +37,8 @@ pub struct Stats {
     /// How much larger the store would be without compression, and with its live values in memory.
     pub saved_bytes: u64,
     pub read_cache_bytes: u64,
+    /// The share of the large values that counts toward `store_max`.
+    pub cached_permille: u64,
     /// An estimate of how much the store can grow if it discards as much history as it may.
     pub store_available_bytes: StoredBytes,
     /// An upper bound on how much of its history the store has space to write again.
@@ -91,6 +93,7 @@ impl Node {
             retained_keys: self.store.nodes(),
             dead_bytes: usage.store.cheap_superseded,
             read_cache_bytes: self.store.read_cache().bytes(),
+            cached_permille: self.store.cached_permille(),
             transient_bytes: self.store.unevicted_bytes() + self.store.retired_bytes(),
             saved_bytes: self.store.saved_bytes()
                 + self.store.uncached_bytes().saturating_sub(usage.store.known_garbage),

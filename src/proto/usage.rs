@@ -89,6 +89,8 @@ pub struct Size {
     pub history_versions: u64,
     /// The size of these values and of the deleted keys.
     pub history_bytes: u64,
+    /// An estimate of how much the keys and their history count toward the store's limit.
+    pub counted_bytes: u64,
 }
 
 /// The data in one node's store, by prefix.
@@ -158,9 +160,12 @@ impl AddAssign for Load {
 }
 
 impl Size {
-    /// The number by which rows are ranked: the size including the history.
+    /// The number by which rows are ranked. A node of 0.1.4 reports only the plain sizes.
     pub fn rank(&self) -> u64 {
-        self.bytes.saturating_add(self.history_bytes)
+        match self.counted_bytes {
+            0 => self.bytes.saturating_add(self.history_bytes),
+            counted => counted,
+        }
     }
 }
 
@@ -170,6 +175,7 @@ impl AddAssign for Size {
         self.bytes = self.bytes.saturating_add(more.bytes);
         self.history_versions = self.history_versions.saturating_add(more.history_versions);
         self.history_bytes = self.history_bytes.saturating_add(more.history_bytes);
+        self.counted_bytes = self.counted_bytes.saturating_add(more.counted_bytes);
     }
 }
 

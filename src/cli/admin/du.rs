@@ -1,4 +1,4 @@
-//! `quicraft du`: prints the keys, bytes and history by prefix, largest first.
+//! `quicraft du`: prints the keys, bytes and history by prefix, ranked by their share of the limit.
 
 use std::time::Duration;
 
@@ -40,6 +40,7 @@ fn text(du: &Du) -> String {
             human_bytes(size.bytes),
             size.history_versions.to_string(),
             human_bytes(size.history_bytes),
+            human_bytes(size.rank()),
             format!("{:.1}%", size.rank() as f64 * 100.0 / total as f64),
         ]
     };
@@ -63,7 +64,14 @@ fn as_json(du: &Du) -> Json {
     })
 }
 
-const COLUMNS: [Column; 6] =
-    [("PREFIX", 0), ("KEYS", 0), ("SIZE", 0), ("VERSIONS", 3), ("HISTORY", 1), ("SHARE", 2)];
+const COLUMNS: [Column; 7] = [
+    ("PREFIX", 0),
+    ("KEYS", 0),
+    ("SIZE", 0),
+    ("VERSIONS", 4),
+    ("HISTORY", 2),
+    ("COUNTED", 3),
+    ("SHARE", 1),
+];
 /// The keys that even a slow, busy node measures in a millisecond.
 const KEYS_PER_MS: u64 = 100;

@@ -66,6 +66,9 @@ fn measure(
     let prefix = grouping.prefix.clone();
     let end = prefix_end(&prefix);
     let accesses = [Access::range(Verb::Read, KeyRange::between(&prefix, end.as_deref()))];
+    // Unlike `store_max`, etcd's quota counts the values that are only on disk.
+    let is_quota_lower = service.store_size().stored_bytes_max.0 < service.limits.store_bytes_max;
+    let counted = if is_quota_lower { 1000 } else { service.stats().cached_permille };
     let mut table = SizeTable::new(grouping);
     let mut cursor = Some(SizeCursor::at(&prefix));
     while let Some(from) = cursor {
@@ -74,7 +77,8 @@ fn measure(
         }
         let reader = service.read_now(caller, &accesses)?.reader;
         let steps = DU_STEPS.get();
-        cursor = reader.measure(&prefix, &from, at, steps, |key, size| table.add(key, size));
+        cursor =
+            reader.measure(&prefix, &from, at, steps, counted, |key, size| table.add(key, size));
         drop(reader);
         // On a machine without an idle CPU, let the event loop and the WAL writer go first.
         std::thread::yield_now();

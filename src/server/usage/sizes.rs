@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     fn size(bytes: u64) -> Size {
-        Size { keys: 1, bytes, ..Size::default() }
+        Size { keys: 1, bytes, counted_bytes: bytes, ..Size::default() }
     }
 
     fn rows(ranking: &Ranking<Vec<u8>, Size>) -> Vec<(&str, u64, u64)> {

@@ -29,6 +29,11 @@ impl Store {
         self.bytes() - self.uncached_bytes_with(cache_bytes_max) + self.overhead_bytes()
     }
 
+    /// The share of the large values that counts toward `store_max`.
+    pub fn cached_permille(&self) -> u64 {
+        1000 - self.uncached_bytes() * 1000 / self.space.extent_bytes.max(1)
+    }
+
     pub fn cache_bytes(&self) -> u64 {
         self.options.cache_bytes
     }

@@ -556,7 +556,7 @@ fn current_value<'a>(arena: &'a Arena, key: Key<'_>) -> Value<'a> {
 const LONG_BYTES_MIN: usize = if cfg!(test) { 16 } else { 96 };
 /// An upper bound on the overhead per key: its skiplist node and links, its version header and its
 /// hash index entry.
-const KEY_OVERHEAD_BYTES: u64 = 96;
+pub(super) const KEY_OVERHEAD_BYTES: u64 = 96;
 /// The size of a change-log slot.
 pub(super) const CHANGE_BYTES: u64 = 8;
 /// The minimum overhead of a version record. `NODE_BYTES_MIN` is the same for a skiplist node.

@@ -4,6 +4,7 @@
 
 use super::prefetch::Prefetch;
 use super::reader::Reader;
+use super::shard_writer::KEY_OVERHEAD_BYTES;
 use super::versions::Version;
 use crate::proto::command::Revision;
 use crate::proto::usage::Size;
@@ -27,12 +28,14 @@ impl Reader {
     /// Passes the size at revision `at` of each key with this prefix to `visit`, in key order,
     /// starting at `from`. Stops after about `steps` keys and versions, and returns the position at
     /// which to continue. The size of a key at that position is passed in several parts.
+    /// `counted_permille` is the share of the large values that counts toward the store's limit.
     pub fn measure(
         &self,
         prefix: &[u8],
         from: &SizeCursor,
         at: Revision,
         mut steps: usize,
+        counted_permille: u64,
         mut visit: impl FnMut(&[u8], Size),
     ) -> Option<SizeCursor> {
         let oldest = self.oldest().0;
@@ -54,9 +57,9 @@ impl Reader {
 
             let (mut size, first_old) = match resumed.take() {
                 Some(revision) => (Size::default(), node.version_at(revision)),
-                None => newest_size(key, node.version_at(at), oldest),
+                None => newest_size(key, node.version_at(at), oldest, counted_permille),
             };
-            let rest = add_history(&mut size, first_old, oldest, &mut steps);
+            let rest = add_history(&mut size, first_old, oldest, &mut steps, counted_permille);
             if size != Size::default() {
                 visit(key, size);
             }
@@ -80,6 +83,7 @@ fn newest_size<'a>(
     key: &[u8],
     newest: Option<Version<'a>>,
     oldest: u64,
+    counted_permille: u64,
 ) -> (Size, Option<Version<'a>>) {
     let mut size = Size::default();
     let Some(newest) = newest else { return (size, None) };
@@ -90,7 +94,16 @@ fn newest_size<'a>(
     } else if old.is_some() {
         size.history_bytes = key.len() as u64;
     }
+    if size != Size::default() {
+        let key_bytes = key.len() as u64 + KEY_OVERHEAD_BYTES;
+        size.counted_bytes = key_bytes + counted_bytes(newest, counted_permille);
+    }
     (size, old)
+}
+
+fn counted_bytes(version: Version<'_>, counted_permille: u64) -> u64 {
+    let large = version.value_at().map_or(0, |_| version.value_bytes() as u64);
+    version.arena_bytes() as u64 + large * counted_permille / 1000
 }
 
 /// Adds `next` and the readable versions before it. Returns the revision of the first version that
@@ -100,8 +113,10 @@ fn add_history(
     mut next: Option<Version<'_>>,
     oldest: u64,
     steps: &mut usize,
+    counted_permille: u64,
 ) -> Option<u64> {
     while let Some(version) = next {
+        size.counted_bytes += counted_bytes(version, counted_permille);
         if !version.is_tombstone() {
             size.history_versions += 1;
             size.history_bytes += version.plain().len() as u64;
@@ -148,9 +163,10 @@ mod tests {
         let mut calls = 0;
         while let Some(from) = cursor {
             calls += 1;
-            cursor = store.reader().measure(b"a/", &from, Revision(at), steps, |key, size| {
-                *sizes.entry(String::from_utf8(key.to_vec()).unwrap()).or_default() += size;
-            });
+            cursor =
+                store.reader().measure(b"a/", &from, Revision(at), steps, 1000, |key, size| {
+                    *sizes.entry(String::from_utf8(key.to_vec()).unwrap()).or_default() += size;
+                });
         }
         let numbers = |it: Size| [it.keys, it.bytes, it.history_versions, it.history_bytes];
         (sizes.into_iter().map(|(key, size)| (key, numbers(size))).collect(), calls)

@@ -209,10 +209,14 @@ async fn du_lists_the_largest_prefixes_with_their_history() {
     client.delete("gone").await.unwrap();
     let du = async |args: &[&str]| -> Json {
         let args = [&["du", "-o", "json"], args].concat();
-        serde_json::from_str(&stdout(&cluster, &args).await).unwrap()
+        let text = stdout(&cluster, &args).await;
+        // The estimate depends on the layout of the store.
+        let parts =
+            text.split("\"counted_bytes\":").map(|it| it.trim_start_matches(char::is_numeric));
+        serde_json::from_str(&Vec::from_iter(parts).join("\"counted_bytes\":0")).unwrap()
     };
     let size = |keys: u64, bytes: u64, history_versions: u64, history_bytes: u64| {
-        json!(Size { keys, bytes, history_versions, history_bytes })
+        json!(Size { keys, bytes, history_versions, history_bytes, counted_bytes: 0 })
     };
     let row = |prefix: &str, mut size: Json| {
         size["prefix"] = prefix.into();
@@ -234,4 +238,16 @@ async fn du_lists_the_largest_prefixes_with_their_history() {
     assert_eq!(du(&["nothing"]).await["total"], size(0, 0, 0, 0));
     let too_long = cluster.cli(&["du", &"x".repeat(2000)]);
     assert!(String::from_utf8_lossy(&too_long.stderr).contains("limited to 1024 bytes"));
+}
+
+#[tokio::test]
+async fn du_ranks_small_keys_above_values_that_need_no_memory() {
+    let cluster = Cluster::builder().settings("value_cache = '0'").start().await;
+    let client = cluster.client().await;
+    client.put("artifacts/1", harness::values::incompressible(500_000)).await.unwrap();
+    for number in 0..100 {
+        client.put(format!("visitors/{number}"), "1").await.unwrap();
+    }
+    let text = stdout(&cluster, &["du"]).await;
+    assert!(text.lines().nth(1).unwrap().starts_with("visitors/"), "{text}");
 }

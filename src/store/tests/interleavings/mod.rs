@@ -80,7 +80,7 @@ fn check_searches(shared: &Shared, reader: &Reader) {
         2 => {
             let mut count = 0;
             let from = SizeCursor::at(keys.from);
-            reader.measure(keys.from, &from, at, usize::MAX, |_, size| count += size.keys);
+            reader.measure(keys.from, &from, at, usize::MAX, 1000, |_, size| count += size.keys);
             assert_eq!(count, shared.reference().rows(&keys, at).len() as u64);
         }
         _ => {

@@ -106,7 +106,7 @@ function showPath(prefix) {
 
 function showSpace({ prefix, du }) {
   showPath(prefix);
-  const all = ({ bytes, history_bytes: history }) => bytes + history;
+  const all = (row) => row.counted_bytes;
   const columns = [
     ["Keys", (row) => integer(row.keys)],
     ["Size", (row) => size(row.bytes)],
