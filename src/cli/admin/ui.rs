@@ -1,4 +1,6 @@
-//! `quicraft ui`: prints a link to a node's status page that includes a UI token.
+//! `quicraft ui`: serves the status page, or prints a link to a node's page with a UI token.
+//!
+//! A link never uses plain HTTP across a network, which would expose the token and the values.
 //!
 //! The token is in the URL fragment, which browsers never send to a server. `--open` also keeps it
 //! out of process arguments, where other local users could read it.
@@ -6,6 +8,7 @@
 mod proxy;
 
 use std::io::Write;
+use std::net::IpAddr;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -18,7 +21,7 @@ use self::proxy::Proxy;
 use crate::cli::console::{Failure, Output, Result, Signals, eprint_line};
 use crate::client::{Client, Error};
 use crate::config::count;
-use crate::proto::address::url_address;
+use crate::proto::address::{host_of, url_address};
 use crate::proto::inspect::NO_HTTP_PORT;
 use crate::task;
 
@@ -28,16 +31,17 @@ pub(crate) struct UiArgs {
     /// Also open the page in a browser
     #[arg(long)]
     open: bool,
-    /// Serve the page on this port of 127.0.0.1 until Ctrl-C, for a cluster whose HTTP port the
-    /// browser cannot reach [default: a free port]
+    /// Serve the page on this port of 127.0.0.1 until Ctrl-C, even if the output is not a terminal
+    /// [default: a free port]
     #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "0",
           value_parser = count(0, u16::MAX))]
     serve: Option<u16>,
 }
 
-/// Prints a link to a node's HTTP port, or serves the page if there is none.
+/// Serves the page. A script expects the command to exit, so it gets a link to a node's HTTP port
+/// if there is one.
 pub(crate) async fn run(args: UiArgs, client: &Client, output: &Output) -> Result {
-    if args.serve.is_some() || client.uses_etcd_port() {
+    if args.serve.is_some() || output.terminal || client.uses_etcd_port() {
         return serve(&args, client, output).await;
     }
     let pass = match client.ui_token().await {
@@ -46,14 +50,24 @@ pub(crate) async fn run(args: UiArgs, client: &Client, output: &Output) -> Resul
         }
         pass => pass?,
     };
+    if !is_confidential(&pass.url) {
+        return Err(Failure::refused(format!(
+            "{} does not use TLS, so a link would send your token over the network unencrypted: \
+             run `quicraft ui --serve`, or enable http_tls",
+            pass.url
+        )));
+    }
     if pass.is_remote || !is_reachable(&pass.url).await {
-        // A script expects the command to exit.
-        if output.terminal {
-            return serve(&args, client, output).await;
-        }
         eprint_line("This machine cannot reach the node's HTTP port: run `quicraft ui --serve`.");
     }
     show(&args, &pass.url, &pass.token, Some(pass.ttl), output).await
+}
+
+/// Whether requests to `url` are encrypted, or stay on this machine.
+fn is_confidential(url: &str) -> bool {
+    let host = host_of(url_address(url).unwrap_or(url));
+    let is_loopback = host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    url.starts_with("https://") || is_loopback || host == "localhost"
 }
 
 async fn is_reachable(url: &str) -> bool {
@@ -111,3 +125,20 @@ async fn open(link: &str) -> Result {
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const BROWSER_DELAY: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_tls_and_loopback_are_confidential() {
+        for url in
+            ["https://10.0.0.1:1", "http://127.0.0.2:1", "http://[::1]:1", "http://localhost:1"]
+        {
+            assert!(is_confidential(url), "{url}");
+        }
+        for url in ["http://10.0.0.1:1", "http://[fd00::1]:1", "http://localhost.example:1"] {
+            assert!(!is_confidential(url), "{url}");
+        }
+    }
+}
