@@ -13,7 +13,7 @@ use tokio_rustls::client::TlsStream;
 use super::message::{ALPN, EnrollResponse, Request, Response, channel_binding, receive, send};
 use super::node_join::{NODE_ALPN, NodeRequest, NodeResponse};
 use crate::pki::{JoinToken, NewKey};
-use crate::tls::{ServerVerifier, pinned_client};
+use crate::tls::{Rejection, ServerVerifier, pinned_client};
 
 /// Presents the token to the node whose client address is `address` (`HOST:PORT`), and returns the
 /// issued certificate.
@@ -75,6 +75,10 @@ fn cluster_of(stream: &TlsStream<TcpStream>) -> io::Result<String> {
     Ok(certificate.identity().map_err(io::Error::other)?.cluster.clone())
 }
 
+/// A token names only an intermediate CA, so these causes cannot be told apart.
+const FOREIGN_TOKEN: &str = "the token is from before a restore or a CA rotation, or is for \
+    another cluster. Create a new token";
+
 /// Runs `exchange` on a connection to a node of the token's cluster.
 async fn with_connection<T>(
     address: &str,
@@ -88,10 +92,13 @@ async fn with_connection<T>(
     match result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
         Ok(response) => Ok(response),
         Err(error) => match verifier.rejection() {
-            Some(rejection) => Err((
-                format!("refusing to send the token to the node at {address}: {rejection}"),
-                false,
-            )),
+            Some(rejection) => {
+                let why = match rejection {
+                    Rejection::ForeignAuthority => FOREIGN_TOKEN.to_owned(),
+                    other => other.to_string(),
+                };
+                Err((format!("refusing to send the token to the node at {address}: {why}"), false))
+            }
             None => {
                 let why = match error.kind() {
                     io::ErrorKind::TimedOut => "timed out".to_owned(),

@@ -50,6 +50,14 @@ pub async fn create_first_node(
     Ok(Some(settings))
 }
 
+/// Whether there is no configuration file, but a CA and an intermediate CA, which `--new` creates
+/// before it.
+pub fn is_bootstrap_interrupted(flags: &ConfigArgs) -> bool {
+    let has_authorities = |certs: &Path| has_signer(certs) && certs.join(CA_KEY_FILE).exists();
+    let is_unfinished = |certs: &Path| has_authorities(certs) && !client_file::exists(certs);
+    !flags.file().1 && flags.load_without_file().is_ok_and(|it| is_unfinished(&it.settings.certs))
+}
+
 /// Completes the first start of a cluster's first node with `client.toml` and the configuration.
 pub(super) fn write_first_files(settings: &Settings, file: &Path, text: &str) -> Result {
     let endpoints: Vec<_> = settings.members.iter().map(|own| own.client_address.clone()).collect();

@@ -71,8 +71,8 @@ pub(super) async fn join_natively(
     info!("joined the cluster as member {id}");
     if *intent == Intent::Rejoin {
         info!(
-            "any other copy of this {}.key stays valid: if one was on a lost disk, see `quicraft \
-             manual membership.md#retire-a-lost-machine`",
+            "keys of {} that are older than its current one are no longer valid. If the current \
+             key was on a lost disk, see `quicraft manual membership.md#retire-a-lost-machine`",
             settings.name
         );
     }

@@ -44,7 +44,8 @@ pub use self::enroll::{TokenJoin, cluster_of_token, enroll, request_certificate}
 pub use self::error::{Error, Result};
 pub use self::etcd::EtcdStart;
 pub use self::first_start::{
-    CLUSTER_NAME, certificate_hosts, create_first_node, host_conflict, with_port,
+    CLUSTER_NAME, certificate_hosts, create_first_node, host_conflict, is_bootstrap_interrupted,
+    with_port,
 };
 pub use self::force::{Forced, force_new_cluster};
 pub use self::listeners::listen_ip;

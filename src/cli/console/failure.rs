@@ -491,16 +491,14 @@ fn client_text(error: &Error, dials: &[DialError]) -> String {
             "{error}: run `quicraft lease revoke --unused 1h` to revoke leases that have no keys \
              and have had no keep-alive for an hour"
         ),
-        Error::NoSpace => {
-            format!("{error}: free disk space or delete keys (see `quicraft status`)")
-        }
+        Error::NoSpace => format!("{error}: its store or a disk is full (see `quicraft status`)"),
         other => other.to_string(),
     }
 }
 
 /// Adds a hint that fits the port, unless a node has responded with its reason.
 fn unreachable_text(error: &Error, tried: &[(String, String)], dials: &[DialError]) -> String {
-    if dials.iter().any(|dial| matches!(dial.cause, Cause::Http(_))) {
+    if dials.iter().any(|dial| matches!(dial.cause, Cause::Http(_) | Cause::Full)) {
         return error.to_string();
     }
     let is_loopback = |(address, _): &(String, String)| {

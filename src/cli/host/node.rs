@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{self, ExitCode};
+use std::process;
 use std::sync::{Arc, OnceLock};
 
 use clap::{Arg, Args, Command};
@@ -160,15 +160,24 @@ impl NodeArgs {
     }
 }
 
-/// Runs `quicraft node` and returns the exit code.
-pub(crate) fn run(args: NodeArgs) -> ExitCode {
-    finish(serve(args))
+/// Runs `quicraft node`, and ends the process.
+pub(crate) fn run(args: NodeArgs) -> ! {
+    let flags = args.keys.config_args();
+    let is_restart = !args.new && args.intent() == Intent::Restart;
+    let ended = serve(args).map_err(|failure| {
+        if !is_restart || !startup::is_bootstrap_interrupted(&flags) {
+            return failure;
+        }
+        let advice = "A start with --new seems to have been interrupted here: repeat that command";
+        Failure::new(failure.exit(), format!("{failure}. {advice}"))
+    });
+    stop::exit(finish(ended))
 }
 
 /// Logs how a node ended, flushes the logs, and returns the exit code.
-pub(crate) fn finish(ended: Result) -> ExitCode {
+pub(crate) fn finish(ended: Result) -> u8 {
     let code = ended.as_ref().err().map_or(0, Failure::code);
-    stop::exit_after_timeout(move || process::exit(code.into()));
+    stop::exit_after_timeout(move || stop::exit(code));
     let is_logged = ended.as_ref().is_err_and(|error| diagnostics::log_exit(error));
     diagnostics::finish();
     if let Err(error) = ended
@@ -176,7 +185,7 @@ pub(crate) fn finish(ended: Result) -> ExitCode {
     {
         stderr::error(&error);
     }
-    ExitCode::from(code)
+    code
 }
 
 fn serve(args: NodeArgs) -> Result {
@@ -199,6 +208,14 @@ fn serve(args: NodeArgs) -> Result {
     startup::check_working_directory(&config)?;
     startup::check_unconfigured_restore(&config)?;
     if args.check || args.init {
+        // A running node knows whether authentication is enabled, and reports a finding instead.
+        let etcd = &config.settings.etcd;
+        if let (Some(open), None) = (etcd.open_listeners().next(), &etcd.root_password_file) {
+            print_warning(&format!(
+                "unless authentication is enabled, anyone who can reach {open} has full read, \
+                 write and admin access"
+            ));
+        }
         config.warnings.iter().for_each(|warning| print_warning(warning));
     }
     if args.check {

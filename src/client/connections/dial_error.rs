@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::client::Error;
 use crate::proto::client::ClusterFingerprint;
+use crate::proto::closing::Closing;
 use crate::proto::handshake::Versions;
 use crate::quic::{self, Disconnect, Rejection};
 
@@ -38,6 +39,8 @@ pub(crate) enum Cause {
     TimedOut,
     /// An etcd port responded with this HTTP status instead of upgrading the connection.
     Http(u16),
+    /// The node has as many connections as it allows.
+    Full,
     /// One side rejected the other's credentials.
     Rejected,
     /// The cluster has revoked this client's certificate.
@@ -173,8 +176,8 @@ impl DialError {
 
     /// Whether the failure is permanent, so that retrying this node is futile.
     pub(in crate::client) fn is_permanent(&self) -> bool {
-        use Cause::{Http, NothingListening, Other, TimedOut};
-        !matches!(self.cause, NothingListening | TimedOut | Http(_) | Other)
+        use Cause::{Full, Http, NothingListening, Other, TimedOut};
+        !matches!(self.cause, NothingListening | TimedOut | Http(_) | Full | Other)
     }
 
     pub(in crate::client) fn is_foreign_cluster(&self) -> bool {
@@ -192,6 +195,8 @@ impl DialError {
             Cause::TimedOut
         } else if !errors.is_empty() && errors.iter().all(is_closed) {
             Cause::NothingListening
+        } else if errors.iter().any(|error| error.cause == Cause::Full) {
+            Cause::Full
         } else {
             Cause::Other
         };
@@ -249,6 +254,10 @@ fn cause_of(disconnect: &Disconnect) -> Cause {
         | Disconnect::CertificateNotAllowed
         | Disconnect::CertificateBad { .. }
         | Disconnect::WrongPort => Cause::Rejected,
+        Disconnect::Busy => Cause::Full,
+        Disconnect::Closed { code, .. } if *code == Closing::TooManyConnections as u64 => {
+            Cause::Full
+        }
         _ => Cause::Other,
     }
 }

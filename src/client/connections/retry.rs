@@ -296,8 +296,10 @@ async fn send(
         && node_id != link.node_id()
     {
         let relayed = Box::pin(relay::call(link, node_id, kind, request.encode)).await?;
-        let first = relayed.map_err(|failure| ConnectionLost {
-            reason: format!("cannot reach node {node_id}: {}", failure.reason),
+        let first = relayed.map_err(|failure| {
+            let member = link.hello.members.iter().find(|member| member.id == node_id);
+            let name = member.map_or_else(|| format!("node {node_id}"), |it| it.name.clone());
+            ConnectionLost { reason: format!("cannot reach {name}: {}", failure.reason) }
         })?;
         return Ok(NodeResponse { first, rest: None, node_id });
     }

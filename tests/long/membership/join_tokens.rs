@@ -108,7 +108,7 @@ fn an_invalid_token_is_rejected_with_a_reason_and_changes_nothing() {
     let secret = format!("qcj_{}{}", "0".repeat(32), &good[36..]);
     refused(&other, &join(&secret), "unknown token");
     let pin = format!("{}{}", &good[..36], "0".repeat(32));
-    refused(&other, &join(&pin), "was not signed by this cluster's CA");
+    refused(&other, &join(&pin), "or is for another cluster");
     refused(
         &other,
         &format!("quicraft login {}.1:7001 --token {good}", machines.net),
