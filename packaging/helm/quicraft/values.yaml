@@ -80,7 +80,7 @@ persistence:
   annotations: {}
 
 # The memory request and limit of each pod; "" sets neither. All keys are held in memory: unless
-# store_max is set, they may use 56% of a limit of 1GiB, and up to 75% of a larger one.
+# store_max is set, their share of this limit is given in docs/limits.md.
 memory: 2Gi
 # Other requests and limits. A memory request or limit here replaces `memory`.
 resources: {}
