@@ -149,7 +149,7 @@ pub(super) enum DataCommand {
         #[arg(long)]
         local: bool,
     },
-    /// Print a link to a node's status page
+    /// Serve the status page, or print a link to it in a script
     ///
     /// The link contains a UI token that is valid for 1 hour and has this client's read
     /// permissions. Through the etcd port, or if the node has no HTTP port, the command serves the

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, Lines, Read};
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, ChildStdout, Stdio};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -179,9 +180,9 @@ impl WatchProcess {
         }
     }
 
-    /// Stops the watch with SIGINT. Returns its exit code and standard error.
+    /// Stops the watch with SIGTERM. Returns its exit code and standard error.
     pub(crate) fn interrupt(self) -> (Option<i32>, String) {
-        kill_process(Pid::from_child(&self.child), Signal::INT).unwrap();
+        kill_process(Pid::from_child(&self.child), Signal::TERM).unwrap();
         let output = self.child.wait_with_output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     }
@@ -375,7 +376,7 @@ async fn a_change_waits_until_its_command_can_be_started(mode: Bootstrap) {
     client.put("a", &long).await.unwrap();
     assert_eq!(watcher.next().len(), long.len() + " 4".len());
     kill_process(Pid::from_child(&watcher.child), Signal::INT).unwrap();
-    assert_eq!(watcher.child.wait().unwrap().code(), Some(0));
+    assert_eq!(watcher.child.wait().unwrap().signal(), Some(Signal::INT.as_raw()));
 }
 
 async fn a_command_runs_once_per_revision_and_once_for_the_current_values(mode: Bootstrap) {

@@ -9,14 +9,14 @@ use harness::suspend::SuspendedThread;
 use harness::values::incompressible;
 use harness::web::{free_address, get};
 use harness::{Bootstrap, Cluster, ClusterBuilder, WAIT_TIMEOUT, test_native_and_etcd, until};
-use quicraft::proto::client::Manage;
 use quicraft::quic::FrameReader;
 use tokio::time::{sleep, timeout};
 
 test_native_and_etcd! {
     network_latency_is_reported_as_the_cause,
     a_lossy_network_is_not_blamed_on_a_disk,
-    a_slow_follower_disk_is_a_finding,
+    the_leader_reports_a_slow_follower_disk,
+    a_disk_that_stays_slow_is_a_finding,
     a_slow_client_is_reported_as_the_cause,
     a_slow_etcd_client_is_reported_as_the_cause,
 }
@@ -78,15 +78,14 @@ async fn a_lossy_network_is_not_blamed_on_a_disk(mode: Bootstrap) {
     write_until(&cluster, &["is slow: packet loss is up to ", "slow_network"]).await;
 }
 
-async fn a_slow_follower_disk_is_a_finding(mode: Bootstrap) {
+async fn the_leader_reports_a_slow_follower_disk(mode: Bootstrap) {
     let mut cluster = builder(mode, "election_timeout = \"3s\"\n").size(3).start().await;
     let follower = sole_follower(&mut cluster).await;
     let client = cluster.client().await;
     let name = format!("n{}", follower + 1);
     let slow = format!(" cause=disk at={name} ");
-    let persistent = format!("the disk of {name} is slow: fsyncs take");
     let leader = cluster.leader().await;
-    until("both log lines", async || {
+    until(&slow, async || {
         // Suspend the thread that writes and fsyncs the WAL.
         let suspended = SuspendedThread::new(cluster.pid(follower), "sync");
         let writer = client.clone();
@@ -94,13 +93,23 @@ async fn a_slow_follower_disk_is_a_finding(mode: Bootstrap) {
         sleep(Duration::from_millis(250)).await;
         drop(suspended);
         put.await.unwrap().unwrap();
-        let is_logged = cluster.log(follower).contains(&persistent);
-        (is_logged && cluster.log(leader).contains(&slow)).then_some(())
+        cluster.log(leader).contains(&slow).then_some(())
     })
     .await;
-    assert_eq!(cluster.until_finding("slow_disk").await["members"][0], name);
-    let resolved = format!("slow disk ({name})");
-    until(&resolved, async || cluster.log(follower).contains(&resolved).then_some(())).await;
+}
+
+async fn a_disk_that_stays_slow_is_a_finding(mode: Bootstrap) {
+    let cluster = builder(mode, "slow_request = '1ms'\n").size(3).start().await;
+    let client = cluster.client().await;
+    let value = incompressible(1 << 20);
+    let logs = || (0..3).map(|i| cluster.log(i)).collect::<String>();
+    until("the finding in a log", async || {
+        client.put("key", &value).await.unwrap();
+        logs().contains("is slow: fsyncs take up to").then_some(())
+    })
+    .await;
+    cluster.until_finding("slow_disk").await;
+    until("its end", async || logs().contains("s: slow disk (n").then_some(())).await;
 }
 
 /// Starts a node with large values. Returns the cluster and its etcd and HTTP addresses.

@@ -41,6 +41,6 @@ const COMMANDS: [&str; 14] = [
 
 const SEED_STANDBY: &str = "quicraft etcd $SEED_ETCD --heartbeat-interval 20";
 const CERTIFICATES: &str = "quicraft cert init && quicraft cert node n1";
-const ETCD_DATA: &str = "mkdir -p data/n1 && cp -r ../etcd/member data/n1";
+const ETCD_DATA: &str = "mkdir -p data/n1 && cp -r --remove-destination ../etcd/member data/n1";
 /// Moves the files of `quicraft etcd` to where its first release kept them.
 const FLATTEN: &str = "cd data/n1 && mv member/quicraft/* . && rm -r member";

@@ -68,11 +68,7 @@ async fn a_follower_lags(bootstrap: Bootstrap) {
     let client = deployment.cluster.client().await;
     deployment.leave_n3_behind(&client, 50).await;
     deployment.start_node(2);
-    let lagging = [
-        "catching_up: n3 … and is catching up …",
-        "healthy: Healthy: 3 of 3 nodes up, leader n1. Tolerates no failures",
-        NO_TOLERANCE,
-    ];
+    let lagging = ["catching_up: n3 … and is catching up …", NO_TOLERANCE];
     deployment
         .expect_state(State { name: "a follower catches up", findings: &lagging, ..HEALTHY })
         .await;

@@ -264,7 +264,7 @@ impl Deployment {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Runs a command line until it prints something, then interrupts it with SIGINT.
+    /// Runs a command line until it prints something, then stops it with SIGTERM.
     pub fn exec_and_interrupt(&self, dir: &Path, line: &str) -> Output {
         use std::io::Read;
         let mut command = self.command(dir, line);
@@ -272,7 +272,7 @@ impl Deployment {
             command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let mut first = [0];
         let _ = child.stdout.as_mut().unwrap().read(&mut first);
-        let _ = kill_process(Pid::from_child(&child), Signal::INT);
+        let _ = kill_process(Pid::from_child(&child), Signal::TERM);
         child.wait_with_output().unwrap()
     }
 

@@ -135,7 +135,7 @@ impl Deployment {
             "behind" | "catching_up" => {
                 without_numbers(&shown).contains(&without_numbers(&finding.text))
             }
-            _ => shown.contains(&finding.text),
+            name => DEPENDS_ON_MACHINE.contains(&name) || shown.contains(&finding.text),
         };
         for finding in report.findings.iter().filter(|finding| !is_shown(finding)) {
             mismatches

@@ -80,6 +80,12 @@ async fn the_advice_of_client_commands_works() {
             .until_succeeds(0, &command.replace("NAME", "writer").replace("TIME", "1h"))
             .await;
     }
+    fs::create_dir(deployment.node_dir(0).join("empty")).unwrap();
+    deployment.until_succeeds(0, "quicraft put old/key value").await;
+    let prune = "quicraft apply empty --prefix old/ --prune --yes";
+    let delete = until_suggested(&deployment, 0, prune, "del --prefix").await;
+    deployment.until_succeeds(0, &delete.replace("PREFIX", "old/")).await;
+
     let put = "quicraft put key value --name writer";
     deployment.until_succeeds(0, put).await;
     deployment.until_succeeds(0, "quicraft client grant writer --prefix other/").await;
