@@ -19,8 +19,7 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
         let of_one = [
             hung_disk(&name, report, quorum),
             stalled(&name, report, quorum),
-            store(&name, report, facts.mode().store_limits())
-                .filter(|_| limiting != Some(seen.member.id)),
+            store(&name, report, &store_advice(facts)).filter(|_| limiting != Some(seen.member.id)),
             too_small(&name, report, facts.mode().setting("store_max")),
             disk(&name, report),
             snapshots(&name, report),
@@ -89,9 +88,9 @@ fn smallest_store(facts: &ClusterState, id: u64) -> Option<Finding> {
     let seen = facts.members.iter().find(|seen| seen.member.id == id)?;
     let name = text::sanitize_fragment(&seen.member.name);
     let text = format!(
-        "{name}'s store is full: only deletes and reads succeed. Delete keys, or raise {} \
-         on {name}, which has the smallest",
-        facts.mode().store_limits()
+        "{name}'s store is full: only deletes and reads succeed. {} on {name}, which has the \
+         smallest",
+        store_advice(facts)
     );
     let found = finding(Name::StoreFull, Severity::Bad, vec![name], text);
     Some(with_command(found, "quicraft du", "anywhere"))
@@ -108,11 +107,16 @@ fn too_small(name: &str, report: &Report, setting: &str) -> Option<Finding> {
     Some(with_command(found, "quicraft du", "anywhere"))
 }
 
-fn store(name: &str, report: &Report, setting: &str) -> Option<Finding> {
+fn store_advice(facts: &ClusterState) -> String {
+    // As in etcd, deleted values keep their space until a compaction.
+    let compact = if facts.has_etcd_flags() { " and compact the history" } else { "" };
+    format!("Delete keys{compact}, or raise {}", facts.mode().store_limits())
+}
+
+fn store(name: &str, report: &Report, advice: &str) -> Option<Finding> {
     let bytes = report.status.store_bytes;
     let max = report.store_bytes_max;
     let names = vec![name.to_owned()];
-    let advice = format!("Delete keys, or raise {setting}");
     let next = |found| with_command(found, "quicraft du", "anywhere");
     let is_full = report.is_store_full.unwrap_or(max > 0 && bytes >= max);
     if is_full && report.store_limited_by.is_none() {

@@ -50,11 +50,9 @@ pub async fn create_first_node(
     Ok(Some(settings))
 }
 
-/// Whether there is no configuration file, but a CA and an intermediate CA, which `--new` creates
-/// before it.
+/// Whether there is a CA, but none of the files that `--new` writes last.
 pub fn is_bootstrap_interrupted(flags: &ConfigArgs) -> bool {
-    let has_authorities = |certs: &Path| has_signer(certs) && certs.join(CA_KEY_FILE).exists();
-    let is_unfinished = |certs: &Path| has_authorities(certs) && !client_file::exists(certs);
+    let is_unfinished = |it: &Path| it.join(CA_KEY_FILE).exists() && !client_file::exists(it);
     !flags.file().1 && flags.load_without_file().is_ok_and(|it| is_unfinished(&it.settings.certs))
 }
 

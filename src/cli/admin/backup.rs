@@ -197,9 +197,12 @@ async fn enable(
             Error::Invalid { reason } => {
                 Failure::refused(format!("backups were not enabled: {name}: {reason}"))
             }
-            error @ (Error::Timeout { .. } | Error::Unreachable { .. }) => Failure::unavailable(
-                format!("backups were not enabled: {name} must check the target: {error}"),
-            ),
+            error @ (Error::Timeout { .. } | Error::Unreachable { .. }) => {
+                Failure::unavailable(format!(
+                    "backups were not enabled: {name} must check the target, so start it or \
+                     remove it if it is down: {error}"
+                ))
+            }
             error => error.into(),
         }
     };

@@ -552,7 +552,10 @@ fn role_advice(role: &str) -> String {
             "; backups and the audit log require --role backup instead, and managing the cluster \
              --role admin",
         ),
-        "readwrite" => ("admin", "; for backups and the audit log, --role backup is sufficient"),
+        "readwrite" => (
+            "admin",
+            "; to save a single backup or read the audit log, --role backup is sufficient",
+        ),
         _ => ("admin", ""),
     };
     format!(

@@ -168,7 +168,7 @@ pub(crate) fn run(args: NodeArgs) -> ! {
         if !is_restart || !startup::is_bootstrap_interrupted(&flags) {
             return failure;
         }
-        let advice = "A start with --new seems to have been interrupted here: repeat that command";
+        let advice = "If a start with --new was interrupted here, repeat that command instead";
         Failure::new(failure.exit(), format!("{failure}. {advice}"))
     });
     stop::exit(finish(ended))

@@ -294,8 +294,8 @@ pub(super) async fn redeem(
     }
 }
 
-const UNKNOWN: &str = "unknown token (it may have been revoked): create a new one \
-    with `quicraft token node` or `quicraft token client NAME`";
+const UNKNOWN: &str = "unknown token (it may have been revoked, or be from before a restore): \
+    create a new one with `quicraft token node` or `quicraft token client NAME`";
 const FULL: &str = "cannot grant the token's prefixes: too many users, roles or permissions";
 const NO_SUCH_ID: &str =
     "no such token: it may have expired or been revoked. `quicraft token list` shows all tokens";

@@ -219,7 +219,7 @@ async fn json_lines_carry_every_key_and_value_from_one_cluster_to_another(mode: 
     fs::write(second.path("bad.json"), "{\"key\": \"a\", \"value\": \"1\"}\n{\"key\": 3}\n")
         .unwrap();
     let bad = second.cli(&["import", "bad.json"]);
-    assert_eq!(bad.status.code(), Some(7));
+    assert_eq!(bad.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&bad.stderr).contains("bad.json line 2"), "{bad:?}");
 }
 

@@ -135,7 +135,8 @@ async fn only_an_administrator_enables_backups() {
     // A single backup needs neither a schedule nor the admin role.
     let revision = cluster.client().await.put("key", "value").await.unwrap();
     fs::create_dir(cluster.path("single")).unwrap();
-    let taken = cluster.backup(&["now", "--to", "single", "--name", "app"]).await;
+    cluster.issue_client("job", Role::Backup);
+    let taken = cluster.backup(&["now", "--to", "single", "--name", "job"]).await;
     assert_eq!(taken["revision"], revision);
     let restored =
         restore_in(cluster.bootstrap, cluster.path("single").to_str().unwrap(), &[]).await.unwrap();
@@ -253,7 +254,9 @@ async fn backups_to_s3_survive_errors_and_credentials_appear_nowhere(mode: Boots
     let outputs = [&["status", "-o", "json"][..], &["backup", "status"]];
     let mut contents: Vec<Vec<u8>> = outputs.iter().map(|args| cluster.cli(args).stdout).collect();
     cluster.kill9(0);
-    contents.extend(files(cluster.path("")).iter().map(|path| fs::read(path).unwrap()));
+    // The placeholder of etcd's database is a link that cannot be read.
+    let written = files(cluster.path("")).into_iter().filter(|path| !Path::new(path).is_symlink());
+    contents.extend(written.map(|path| fs::read(path).unwrap()));
     contents.push(cluster.cli(&["log", "dump", "data/n1"]).stdout);
     contents.extend(s3.keys().iter().map(|key| s3.get(key)));
     let texts: Vec<_> = contents.iter().map(|bytes| String::from_utf8_lossy(bytes)).collect();

@@ -46,7 +46,7 @@ async fn one_node_fills_up(bootstrap: Bootstrap) {
         }
     }
     let full = ["store_full: n1's store is full: only deletes and reads succeed. \
-         Delete keys, or raise …"];
+         Delete keys…, or raise …"];
     deployment
         .expect_state(State {
             name: "the store is full",
