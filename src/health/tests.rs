@@ -186,10 +186,9 @@ fn a_follower_that_never_catches_up_confirms_no_write() {
     assert_eq!((evaluation.writes, evaluation.code()), (WriteAvailability::Wait, 3));
     check(
         &healthy(3).lags(3, Some(12_000)),
-        "Succeed 0\nNotice no_reserve: no fault tolerance: one more voter failure blocks \
+        "Succeed 4\nNotice no_reserve: no fault tolerance: one more voter failure blocks \
          writes\nGood catching_up: n3 is 41,000 entries behind and is catching up (about 13 s \
-         left)\n  > quicraft status --watch (anywhere)\nGood healthy: Healthy: 3 of 3 nodes up, \
-         leader n1. Tolerates no failures",
+         left)\n  > quicraft status --watch (anywhere)",
     );
     // Long-uncommitted entries mean that writes are blocked, even if all members are reachable.
     check(

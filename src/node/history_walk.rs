@@ -135,7 +135,7 @@ mod tests {
         let mut store = Store::new(Options::new(64 << 20, 1)).unwrap();
         let mut apply = |op| {
             let index = store.applied_index().next();
-            let command = Command::WriteOnce { id: index.0.into(), since_index: index.0 - 1, op };
+            let command = Command::WriteOnce { id: index.0, since_index: index.0 - 1, op };
             store.apply(index, Principal(1), &command);
         };
         let keys: Vec<[u8; 1]> = (1..=100).chain([1; 10]).map(|key| [key]).collect();

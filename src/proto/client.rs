@@ -490,6 +490,7 @@ pub enum Reply<'a> {
 /// The snapshot that a client requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotKind {
+    /// All values, or a failure.
     #[default]
     Complete,
     /// Lost values are marked instead of causing a failure.
