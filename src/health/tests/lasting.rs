@@ -9,7 +9,9 @@ fn a_voter_that_is_catching_up_fails_the_check() {
     let expected = "Succeed 4\nGood catching_up: n3 is behind and is catching up\n  > quicraft \
                     status --watch (anywhere)";
     check(&healthy(3).with(3, |it| it.is_catching_up = true), expected);
-    check(&healthy(3).with(3, |it| it.status.leader = None), expected);
+    let no_reserve =
+        "4\nNotice no_reserve: no fault tolerance: one more voter failure blocks writes";
+    check(&healthy(3).with(3, |it| it.status.leader = None), &expected.replace('4', no_reserve));
     let facts = healthy(3).with(1, |it| it.earlier_commit_index = 90);
     let facts = facts.with(2, |it| it.status.durable_index = 90);
     check(&facts.clone().with(3, |it| it.status.durable_index = 89), expected);
