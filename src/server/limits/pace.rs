@@ -1,12 +1,13 @@
 //! Limits the share of the node's thread that is spent on watch responses.
 //!
 //! A frontend acquires a [`Permit`] before it builds a response with events, and releases it
-//! afterwards. Frontends that run on their own threads are not paced.
+//! afterwards. Only the responses that are built on the node's thread are paced.
 //!
 //! Watch responses use at most a fixed fraction of CPU time, and watches are served in FIFO order.
 //! Unused time accumulates for a short burst, so an idle node responds immediately. Under load a
 //! watch waits longer, so its next response batches more events at a lower cost per event.
 
+use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
@@ -21,27 +22,33 @@ pub(crate) struct Pacer {
     /// Permits, granted in FIFO order.
     permits: Semaphore,
     share: Mutex<CpuBudget>,
+    node_thread: ThreadId,
 }
 
 /// A permit to build one watch response.
 pub struct Permit<'a> {
-    pace: &'a Pacer,
+    /// The budget that is charged, if any.
+    share: Option<&'a Mutex<CpuBudget>>,
     _permit: SemaphorePermit<'a>,
 }
 
 impl Pacer {
+    /// Must be called on the node's thread.
     pub(crate) fn new() -> Pacer {
         let share = Mutex::new(CpuBudget::new(CpuSample::now()));
-        Pacer { permits: Semaphore::new(PERMITS_MAX), share }
+        Pacer { permits: Semaphore::new(PERMITS_MAX), share, node_thread: thread::current().id() }
     }
 
     /// Waits until earlier watches have been served and CPU budget is available.
     pub(crate) async fn acquire(&self) -> Permit<'_> {
         let permit = self.permits.acquire().await.expect("the semaphore is never closed");
+        if thread::current().id() != self.node_thread {
+            return Permit { share: None, _permit: permit };
+        }
         loop {
             let started = self.share.lock().start(CpuSample::now());
             match started {
-                Ok(()) => return Permit { pace: self, _permit: permit },
+                Ok(()) => return Permit { share: Some(&self.share), _permit: permit },
                 Err(until) => sleep_until(until.into()).await,
             }
         }
@@ -58,7 +65,9 @@ impl Permit<'_> {
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        self.pace.share.lock().end(CpuSample::now());
+        if let Some(share) = self.share {
+            share.lock().end(CpuSample::now());
+        }
     }
 }
 
