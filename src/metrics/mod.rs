@@ -81,7 +81,7 @@ pub static LOG_LINES_LOST: Gauge = Gauge::new();
 pub struct Metrics {
     /// Event-loop metrics, written by the node's thread.
     pub turns: Turns,
-    /// Native API request counts, written by the node's thread.
+    /// Native API request counts, written by any thread.
     pub requests: RequestCounters,
     /// Slow-request counts, written by multiple threads.
     pub slow: SlowRequests,

@@ -52,9 +52,9 @@ pub enum RequestResult {
 pub struct RequestCounters([[Counter; RESULTS.len()]; OPS.len()]);
 
 impl RequestCounters {
-    /// Counts completed requests. Must be called on the node's thread.
+    /// Counts completed requests.
     pub fn count(&self, op: Op, result: RequestResult, requests: usize) {
-        self.0[op as usize][result as usize].add(requests as u64);
+        self.0[op as usize][result as usize].add_shared(requests as u64);
     }
 
     /// The counts, as operation name, result name and number. Errors with a zero count are omitted.

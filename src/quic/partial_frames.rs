@@ -94,7 +94,8 @@ impl PartialFrames {
 
     fn start_overdraft(&self, permit: OwnedSemaphorePermit) {
         let bytes = self.bytes.load(Ordering::SeqCst);
-        *self.overdraft.lock() = Some(Overdraft { _permit: permit, bytes });
+        let mut overdraft = self.overdraft.lock();
+        *overdraft = Some(Overdraft { _permit: permit, bytes });
         self.has_overdraft.store(true, Ordering::SeqCst);
         self.changed.notify_waiters();
     }

@@ -236,6 +236,20 @@ impl Activity {
         self.phase() == Phase::Running && is_stalled(Some(self.stall_time().as_millis() as u64))
     }
 
+    /// Waits for the next turn if it is overdue. A native client leaves a node that is silent, so
+    /// the API threads must not respond to it in the meantime.
+    pub async fn wait_for_overdue_turn(&self) {
+        let last_ms = self.last_turn_ms.load(Ordering::Relaxed);
+        if clock_ms().saturating_sub(last_ms) < TURN_OVERDUE_MS {
+            return;
+        }
+        while matches!(self.phase(), Phase::Replaying | Phase::Running | Phase::Stopping)
+            && self.last_turn_ms.load(Ordering::Relaxed) == last_ms
+        {
+            tokio::time::sleep(OVERDUE_POLL_INTERVAL).await;
+        }
+    }
+
     /// Gives an event loop that seems hung the time for a turn, because after a pause of the whole
     /// process, other threads may run first. Only the first requests of a stall wait.
     pub async fn wait_for_resume(&self) {
@@ -312,6 +326,9 @@ const READING_TIMEOUT: Duration = Duration::from_secs(60);
 /// Shorter than the default timeout of a Kubernetes probe.
 const RESUME_TIMEOUT_MS: u64 = 750;
 const RESUME_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// More than twice the longest sleep of an idle event loop.
+const TURN_OVERDUE_MS: u64 = 400;
+const OVERDUE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const ESTIMATE_AFTER: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

@@ -48,6 +48,7 @@ pub(super) async fn serve(
             read = reader.read_batch(&mut frames) => read,
             () = stream.reader_wakeup.notified() => continue,
         };
+        stream.service.activity.wait_for_overdue_turn().await;
         let slow = &stream.service.monitoring.slow_clients;
         let client = &stream.caller.identity;
         slow.waited(client, Awaited::Request, reader.take_waited());
@@ -92,6 +93,7 @@ impl Dispatcher {
         stream.add_pending(frames.len());
         load::count_requests(frames, &stream.caller.load, &service.monitoring.prefixes);
         let [mut linearizable, mut local] = [(); 2].map(|()| Gets::default());
+        let mut audited_denials = stream.audited_denials.lock();
         for (index, frame) in frames.drain(..).enumerate() {
             let request_id = frame.request_id;
             let op = op_label(frame.kind);
@@ -118,9 +120,8 @@ impl Dispatcher {
             // The batch needs no access check: each key was authorized when its get was added.
             self.requests.add(&stream.caller, &[], Request { responder, body: RequestBody::Read });
         }
-        if self.requests.denied > 0 {
-            stream.expect_denials(std::mem::take(&mut self.requests.denied));
-        }
+        *audited_denials += std::mem::take(&mut self.requests.denied);
+        drop(audited_denials);
         service.submit(&mut self.requests);
         if local.remaining() > 0 {
             local.charge(account);

@@ -69,6 +69,9 @@ pub(super) struct Stream {
     /// The queue on which the node's event loop delivers responses for this stream.
     pub(super) mailbox: Arc<Mailbox>,
     state: Mutex<State>,
+    /// The number of denials in the mailbox that this node has decided, and so has audited. It is
+    /// locked while requests are dispatched, so that a denial is counted before it is taken.
+    pub(super) audited_denials: Mutex<usize>,
     /// Wakes the request task to check whether it may read again or must stop.
     pub(super) reader_wakeup: Notify,
 }
@@ -77,8 +80,6 @@ pub(super) struct Stream {
 struct State {
     /// The number of requests that have not been replied to.
     pending: usize,
-    /// The number of denials in the mailbox that this node has decided, and so has audited.
-    audited_denials: usize,
     /// Whether the client will send no more requests on this stream.
     ending: bool,
     /// Whether the stream is reserved for a scan, a watch or a snapshot.
@@ -130,6 +131,7 @@ impl Streams {
             limits,
             mailbox: Arc::default(),
             state: Mutex::default(),
+            audited_denials: Mutex::default(),
             reader_wakeup: Notify::new(),
         });
         self.open.lock().insert(stream.id, Arc::clone(&stream));
@@ -202,18 +204,13 @@ impl Stream {
         self.caller.account.charge_requests(requests);
     }
 
-    /// Notes that this node has denied requests whose responses go through the mailbox.
-    pub(super) fn expect_denials(&self, count: usize) {
-        self.state.lock().audited_denials += count;
-    }
-
     /// Audits a denial from the mailbox, if it is the leader's.
     fn on_denial(&self, role: &str) {
-        let mut state = self.state.lock();
-        if let Some(remaining) = state.audited_denials.checked_sub(1) {
-            state.audited_denials = remaining;
+        let mut audited = self.audited_denials.lock();
+        if let Some(remaining) = audited.checked_sub(1) {
+            *audited = remaining;
         } else {
-            drop(state);
+            drop(audited);
             self.caller.record_leader_denial(role);
         }
     }
@@ -370,8 +367,7 @@ impl Stream {
     /// Replies to as many gets as there is buffer space for, and defers the rest.
     pub(super) fn read(&self, gets: Gets, view: &ReadView) {
         let Some(rest) = self.try_read(gets, view, LoadedValues::NONE) else { return };
-        self.count_deferred(&rest);
-        self.state.lock().deferred.push_back(rest);
+        self.defer(rest, VecDeque::push_back);
     }
 
     /// Replies to as many gets as there is buffer space for, and returns the rest.
@@ -422,18 +418,18 @@ impl Stream {
         bulk.add_pending(count);
         gets.charge(account);
         if bulk.has_deferred() {
-            bulk.count_deferred(&gets);
-            bulk.state.lock().deferred.push_back(gets);
+            bulk.defer(gets, VecDeque::push_back);
         } else {
             bulk.read(gets, view);
         }
         self.complete(count);
     }
 
-    /// Counts gets that are being deferred, and wakes the reply task, which may be idle.
-    fn count_deferred(&self, gets: &Gets) {
+    /// Queues gets with `push`, and then wakes the reply task, which may be idle.
+    fn defer(&self, gets: Gets, push: fn(&mut VecDeque<Gets>, Gets)) {
         let deferred = &self.service.limits.accounts.counts.deferred_reads;
         deferred.fetch_add(gets.remaining() as u64, Ordering::Relaxed);
+        push(&mut self.state.lock().deferred, gets);
         self.mailbox.notifier().notify_one();
     }
 
@@ -456,8 +452,7 @@ impl Stream {
             match self.service.read_now(&self.caller, &[]) {
                 Ok(view) => {
                     let Some(rest) = self.try_read(gets, &view, loaded) else { continue };
-                    self.count_deferred(&rest);
-                    return self.state.lock().deferred.push_front(rest);
+                    return self.defer(rest, VecDeque::push_front);
                 }
                 Err(refusal) => self.reject(gets, &refusal),
             }
@@ -748,7 +743,7 @@ pub(super) struct StreamLimits {
     /// The connection; `None` in tests without a network.
     connection: Option<Connection>,
     exempt: AtomicU32,
-    permitted: AtomicU32,
+    permitted: Mutex<u32>,
     /// When a scan or a watch was last seen to advance while its replies were waiting.
     advanced_at: Mutex<Option<Instant>>,
 }
@@ -760,7 +755,7 @@ pub(super) struct StreamPermit {
 
 impl StreamLimits {
     pub(super) fn new(connection: Connection) -> Arc<StreamLimits> {
-        let permitted = AtomicU32::new(CLIENT_STREAMS_MAX);
+        let permitted = Mutex::new(CLIENT_STREAMS_MAX);
         Arc::new(StreamLimits { connection: Some(connection), permitted, ..Default::default() })
     }
 
@@ -775,11 +770,11 @@ impl StreamLimits {
         let needed = exempt + CLIENT_STREAMS_MAX;
         // quinn announces new stream credit only in batches of 1/8 of the limit, so always keep 25%
         // of headroom.
-        if self.permitted.load(Ordering::Relaxed) < needed + needed / 4 {
-            let permitted = needed + needed / 2;
-            self.permitted.store(permitted, Ordering::Relaxed);
+        let mut permitted = self.permitted.lock();
+        if *permitted < needed + needed / 4 {
+            *permitted = needed + needed / 2;
             if let Some(connection) = &self.connection {
-                connection.set_max_concurrent_bi_streams(permitted.into());
+                connection.set_max_concurrent_bi_streams((*permitted).into());
             }
         }
         StreamPermit { limits: Arc::clone(self) }
