@@ -20,6 +20,10 @@ pub const HEADER_BYTES: usize = 14;
 const AFTER_LEN_BYTES: usize = HEADER_BYTES - 4;
 /// The buffer size that an idle stream may retain.
 const COMPACT_BYTES: usize = 16 << 10;
+/// The length from which a received frame has a buffer of its own.
+const LONG_FRAME_BYTES: usize = 8 << 10;
+/// The factor by which that buffer grows.
+const GROWTH: usize = 4;
 
 /// The kind of a frame's body. Variants must be declared in numeric order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -224,23 +228,74 @@ impl FrameDecoder {
         self.frame_bytes_max = frame_bytes_max;
     }
 
-    /// Makes space for bytes that have arrived, so that the buffer grows only once for all chunks.
-    pub fn reserve(&mut self, bytes: usize) {
-        self.buffer.reserve(bytes);
+    /// Decodes the next chunks of the stream, appends the complete frames, and drops the chunks.
+    ///
+    /// # Errors
+    /// [`Malformed`] for an invalid length, kind or flag, after appending the earlier frames. The
+    /// stream is then unusable.
+    pub fn decode(
+        &mut self,
+        chunks: &mut [Bytes],
+        frames: &mut Vec<Frame>,
+    ) -> Result<(), Malformed> {
+        let mut arrived_bytes: usize = chunks.iter().map(Bytes::len).sum();
+        for chunk in chunks.iter_mut().map(std::mem::take) {
+            let mut rest = &chunk[..];
+            while !rest.is_empty() {
+                let count = self.make_space(rest, arrived_bytes);
+                self.push(&rest[..count]);
+                rest = &rest[count..];
+                arrived_bytes -= count;
+                while let Some(frame) = self.next_frame()? {
+                    frames.push(frame);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes space for a prefix of `next`, which starts the arrived bytes, and returns its length.
+    ///
+    /// Short frames share a buffer, and a long one has its own. Its size is the frame's length
+    /// divided by a power of [`GROWTH`], so that few bytes are copied twice, and a length prefix
+    /// alone causes no allocation.
+    fn make_space(&mut self, next: &[u8], arrived_bytes: usize) -> usize {
+        let buffered = self.buffer.len();
+        let start = if buffered == 0 { next } else { &self.buffer };
+        let frame_bytes =
+            start.first_chunk().map_or(0, |len| u32::from_le_bytes(*len) as usize + 4);
+        if frame_bytes < LONG_FRAME_BYTES {
+            if self.buffer.capacity() < buffered + next.len() {
+                self.buffer.reserve(arrived_bytes);
+            }
+            return next.len();
+        }
+
+        let count = next.len().min(frame_bytes - buffered);
+        if self.buffer.capacity() < buffered + count {
+            let mut capacity = frame_bytes;
+            while capacity / GROWTH >= buffered + arrived_bytes {
+                capacity /= GROWTH;
+            }
+            // `with_capacity` would also become the size of later buffers.
+            let mut buffer = BytesMut::new();
+            buffer.reserve(capacity);
+            buffer.extend_from_slice(&self.buffer);
+            self.buffer = buffer;
+            self.pinned_bytes = buffered;
+        }
+        count
     }
 
     /// Appends a copy of the next bytes of the stream. Retaining the chunk itself would pin its
     /// whole receive buffer.
-    pub fn push(&mut self, chunk: &[u8]) {
+    fn push(&mut self, chunk: &[u8]) {
         self.buffer.extend_from_slice(chunk);
         self.pinned_bytes = self.pinned_bytes.max(self.buffer.len());
     }
 
     /// The next complete frame, or `None` until more bytes arrive.
-    ///
-    /// # Errors
-    /// [`Malformed`] for an invalid length, kind or flag. The stream is then unusable.
-    pub fn next_frame(&mut self) -> Result<Option<Frame>, Malformed> {
+    fn next_frame(&mut self) -> Result<Option<Frame>, Malformed> {
         let Some(len) = self.buffer.first_chunk::<4>() else { return Ok(None) };
         let len = u32::from_le_bytes(*len) as usize;
         if len < AFTER_LEN_BYTES || len + 4 > self.frame_bytes_max {
@@ -347,6 +402,31 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn reads_of_any_size_give_the_frames_in_a_bounded_buffer(
+            lengths in proptest::collection::vec(prop_oneof![0..64usize, 8000..90_000usize], 1..8),
+            chunk_bytes in 1..3000usize,
+            read_chunks in 1..40usize,
+        ) {
+            let bodies: Vec<Vec<u8>> =
+                lengths.iter().map(|&len| (0..len).map(|at| (at % 251) as u8).collect()).collect();
+            let mut stream = Vec::new();
+            for body in &bodies {
+                encode_frame(&mut stream, FrameKind::Write, 1, |it| it.extend_from_slice(body));
+            }
+            let mut chunks: Vec<_> = stream.chunks(chunk_bytes).map(Bytes::copy_from_slice).collect();
+
+            let (mut decoder, mut frames) = (FrameDecoder::new(1 << 20), Vec::new());
+            for read in chunks.chunks_mut(read_chunks) {
+                decoder.decode(read, &mut frames).unwrap();
+                decoder.compact();
+                let held = decoder.partial_bytes() + chunk_bytes * read_chunks + COMPACT_BYTES;
+                prop_assert!(decoder.buffer.capacity() <= GROWTH * held);
+            }
+            prop_assert!(decoder.is_at_frame_boundary());
+            prop_assert!(frames.iter().map(|frame| &frame.body).eq(&bodies));
+        }
+
         #[test]
         fn any_bytes_give_frames_or_an_error(
             bytes in proptest::collection::vec(any::<u8>(), 0..256)

@@ -152,14 +152,7 @@ impl FrameReader {
                     Err(Error::Truncated)
                 };
             };
-            self.decoder.reserve(self.chunks[..count].iter().map(Bytes::len).sum());
-            for chunk in &mut self.chunks[..count] {
-                // Move the chunk out of the array, so that its receive buffer can be freed.
-                self.decoder.push(&std::mem::take(chunk));
-            }
-            while let Some(frame) = self.decoder.next_frame()? {
-                frames.push(frame);
-            }
+            self.decoder.decode(&mut self.chunks[..count], frames)?;
             if let Some(partial) = &mut self.partial {
                 partial.count(frames.len() - before, self.decoder.partial_bytes());
             }

@@ -10,11 +10,14 @@ use quicraft::proto::peer::decode_message;
 use quicraft::proto::{decode, encode};
 
 const FRAME_BYTES_MAX: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1000;
 
 fuzz_target!(|bytes: &[u8]| {
-    let mut decoder = FrameDecoder::new(FRAME_BYTES_MAX);
-    decoder.push(bytes);
-    while let Ok(Some(frame)) = decoder.next_frame() {
+    let mut chunks: Vec<_> = bytes.chunks(CHUNK_BYTES).map(|chunk| chunk.to_vec().into()).collect();
+    let mut frames = Vec::new();
+    // An error leaves the earlier frames.
+    let _ = FrameDecoder::new(FRAME_BYTES_MAX).decode(&mut chunks, &mut frames);
+    for frame in frames {
         match frame.kind {
             FrameKind::Write | FrameKind::Transact => read_command(&frame.body),
             FrameKind::Query => drop(decode::<Query<'_>>(&frame.body, "query")),
