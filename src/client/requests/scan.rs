@@ -1,7 +1,6 @@
 //! Scans: streaming reads of a key range, with backpressure.
-//!
-//! To sort by something other than the key, the client fetches every row of the range. With a
-//! limit, it holds at most twice that many rows (or [`SORT_BUFFER_ROWS`]) in memory.
+
+mod sorted;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -13,7 +12,6 @@ use futures_core::Stream;
 use tokio::time::{Instant, sleep};
 
 use super::pending_read::PendingRead;
-use crate::batch_size::SORT_BUFFER_ROWS;
 use crate::client::connections::dial_error::Target;
 use crate::client::connections::response::{Replies, Response, ScanEnd};
 use crate::client::connections::retry::Backoff;
@@ -36,8 +34,8 @@ pub struct ScanRequest {
     pub to: Option<Vec<u8>>,
     /// The maximum number of rows.
     pub limit: u64,
-    /// The sort order. For any order other than by key, the client reads the entire range before it
-    /// returns the first row.
+    /// The sort order. For any order other than by key, the entire range is read before the first
+    /// row is returned.
     pub sort: Sort,
     /// Whether to reverse the sort order.
     pub reverse: bool,
@@ -128,7 +126,7 @@ impl Client {
         match request.sort {
             _ if request.mode == ScanMode::Count => self.start_scan(request).await,
             Sort::Key => self.start_scan(request).await,
-            _ => scan(self, request).await,
+            _ => sorted::scan(self, request).await,
         }
     }
 
@@ -475,52 +473,6 @@ fn interrupted(reason: &str) -> Interruption {
     Interruption::Broken(reason.into())
 }
 
-/// Reads all rows, and returns a stream that yields them in the requested order.
-fn scan(client: &Client, request: ScanRequest) -> Boxed<'_, Result<ScanStream, Error>> {
-    Box::pin(async move {
-        let ScanRequest { limit, reverse, sort, mode, .. } = request;
-        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        let needs_values = sort == Sort::Value;
-        let mode_of_all = if needs_values { ScanMode::Rows } else { mode };
-        let all = ScanRequest { limit: u64::MAX, reverse: false, mode: mode_of_all, ..request };
-        let mut stream = client.start_scan(all).await?;
-        let mut rows = Vec::new();
-        let mut count = 0;
-        while let Some(row) = stream.next().await? {
-            rows.push(row);
-            count += 1;
-            if rows.len() >= limit.saturating_mul(2).max(SORT_BUFFER_ROWS.get()) {
-                sort_and_truncate(&mut rows, sort, reverse, limit);
-            }
-        }
-        sort_and_truncate(&mut rows, sort, reverse, limit);
-        if needs_values && mode == ScanMode::Keys {
-            rows.iter_mut().for_each(|row| row.value.clear());
-        }
-        let ScanEnd { revision, .. } =
-            stream.end.ok_or_else(|| broken("the response has no end marker"))?;
-        stream.end = Some(ScanEnd { rows: rows.len() as u64, revision, more: count > rows.len() });
-        stream.rows = VecDeque::from(rows);
-        Ok(stream)
-    })
-}
-
-/// Sorts the rows, breaking ties by key, and truncates them to `limit`.
-fn sort_and_truncate(rows: &mut Vec<Row>, sort: Sort, reverse: bool, limit: usize) {
-    rows.sort_unstable_by(|a, b| {
-        let order = match sort {
-            Sort::Key => a.key.cmp(&b.key),
-            Sort::Version => a.version.cmp(&b.version),
-            Sort::CreateRevision => a.create_revision.cmp(&b.create_revision),
-            Sort::Revision => a.revision.cmp(&b.revision),
-            Sort::Value => a.value.cmp(&b.value),
-        };
-        let order = if reverse { order.reverse() } else { order };
-        order.then_with(|| a.key.cmp(&b.key))
-    });
-    rows.truncate(limit);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -532,26 +484,5 @@ mod tests {
         let next = [&vec![b'k'; KEY_BYTES_MAX - 2][..], b"b"].concat();
         assert_eq!(key_after(&longest), Some(next));
         assert_eq!(key_after(&vec![0xff; KEY_BYTES_MAX]), None);
-    }
-    use crate::client::LeaseId;
-
-    #[test]
-    fn rows_are_sorted_with_ties_broken_by_key() {
-        let row = |(key, version): &(&'static str, u64)| Row {
-            key: (*key).into(),
-            value: "".into(),
-            revision: 1,
-            create_revision: 1,
-            version: *version,
-            lease: LeaseId::NONE,
-        };
-        let sorted = |reverse, limit| {
-            let mut rows: Vec<Row> = [("b", 2), ("c", 1), ("a", 2)].iter().map(row).collect();
-            sort_and_truncate(&mut rows, Sort::Version, reverse, limit);
-            rows.into_iter().map(|row| row.key).collect::<Vec<_>>()
-        };
-        assert_eq!(sorted(false, 9), ["c", "a", "b"]);
-        assert_eq!(sorted(true, 9), ["a", "b", "c"]);
-        assert_eq!(sorted(false, 2), ["c", "a"]);
     }
 }

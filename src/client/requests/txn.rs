@@ -148,16 +148,22 @@ impl Client {
 
     /// Executes a read-only transaction.
     async fn query(&self, txn: &Txn, to: Target) -> Result<Transacted, Error> {
+        let flat = self.query_flat(txn, to).await?;
+        if flat.results.is_none() {
+            let reason = "the results exceed the maximum message size: use a scan".to_owned();
+            return Err(Error::Invalid { reason });
+        }
+        Ok(txn.nest(flat))
+    }
+
+    /// Returns the node's list of results, which is missing if it is too large.
+    pub(super) async fn query_flat(&self, txn: &Txn, to: Target) -> Result<Transacted, Error> {
         let consistency =
             if to == Target::Leader { Consistency::Linearizable } else { Consistency::Local };
         let query = Query { consistency, txn: txn.wire() };
         let response = self.send(FrameKind::Query, to, &query).await?;
         match response.first {
-            Response::Transacted(Transacted { results: None, .. }) => {
-                let reason = "the results exceed the maximum message size: use a scan".to_owned();
-                Err(Error::Invalid { reason })
-            }
-            Response::Transacted(flat) => Ok(txn.nest(flat)),
+            Response::Transacted(flat) => Ok(flat),
             _ => Err(unexpected(response.node_id, "a transaction")),
         }
     }

@@ -1,11 +1,15 @@
-//! `scan` with a prefix and a range, on the command line, in the shell and in a transaction.
+//! `scan` with a prefix and a range, on the command line, in the shell and in a transaction, and
+//! with a limit in each order.
 
 use std::fs::{self, File};
 
 use harness::{Bootstrap, Cluster, test_native_and_etcd};
+use quicraft::client::{Client, Row, ScanMode, ScanRequest, Sort};
 
 test_native_and_etcd! {
     a_range_narrows_a_prefix,
+    a_limit_returns_the_first_rows_of_each_order,
+    a_sorted_scan_returns_more_than_fits_in_one_response,
 }
 
 async fn a_range_narrows_a_prefix(mode: Bootstrap) {
@@ -37,4 +41,54 @@ async fn a_range_narrows_a_prefix(mode: Bootstrap) {
             assert_eq!(keys.join(" "), expected, "{line}: {flags}");
         }
     }
+}
+
+/// Returns the rows, the revision, and whether the limit has cut the scan.
+async fn scan(client: &Client, request: &ScanRequest) -> (Vec<Row>, u64, bool) {
+    let mut stream = client.scan(request.clone()).await.unwrap();
+    let mut rows = Vec::new();
+    while let Some(row) = stream.next().await.unwrap() {
+        rows.push(row);
+    }
+    let end = stream.finish().await.unwrap();
+    assert_eq!(end.rows, rows.len() as u64);
+    (rows, end.revision, end.more)
+}
+
+async fn a_limit_returns_the_first_rows_of_each_order(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    let mut revisions = Vec::new();
+    for step in 0..20 {
+        let value = (step % 3).to_string();
+        revisions.push(client.put(format!("k/{}", step * step % 11), value).await.unwrap());
+    }
+
+    for sort in [Sort::Version, Sort::CreateRevision, Sort::Revision, Sort::Value] {
+        for (reverse, mode, revision) in [
+            (false, ScanMode::Rows, None),
+            (true, ScanMode::Rows, Some(revisions[9])),
+            (true, ScanMode::Keys, None),
+        ] {
+            let request =
+                ScanRequest { sort, reverse, mode, revision, ..ScanRequest::prefix("k/") };
+            let (all, at, _) = scan(&client, &request).await;
+            for limit in [0, 1, all.len() - 1, all.len()] {
+                let request = ScanRequest { limit: limit as u64, ..request.clone() };
+                let expected = (all[..limit].to_vec(), at, limit < all.len());
+                assert_eq!(scan(&client, &request).await, expected, "{request:?}");
+            }
+        }
+    }
+}
+
+async fn a_sorted_scan_returns_more_than_fits_in_one_response(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    for number in (0..20).rev() {
+        client.put(format!("k/{number:02}"), vec![number; 1 << 20]).await.unwrap();
+    }
+    let request = ScanRequest { sort: Sort::Revision, limit: 19, ..ScanRequest::prefix("k/") };
+    let (rows, _, more) = scan(&client, &request).await;
+    assert!(more && rows.iter().map(|row| row.value[0]).eq((1..20).rev()));
 }
