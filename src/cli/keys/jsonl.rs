@@ -32,7 +32,7 @@ use crate::cli::console::{
     ClientFlags, Failure, JsonBytes, Leased, Output, Result, Signals, Target, eprint_line, keys,
     source, write_rows,
 };
-use crate::client::{Client, Error, ScanRequest};
+use crate::client::{Client, Error, Row, ScanRequest};
 use crate::config::REVISION;
 use crate::proto::limits::limited_bytes;
 
@@ -117,11 +117,21 @@ pub(super) fn open_input(path: &Path, output: &Output) -> Result<File> {
 
 /// One line of an export.
 #[derive(Serialize)]
-struct ExportedRow<'a> {
+pub(super) struct ExportedRow<'a> {
     key: JsonBytes<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     lease: Option<String>,
     value: JsonBytes<'a>,
+}
+
+impl ExportedRow<'_> {
+    pub(super) fn of(row: &Row) -> ExportedRow<'_> {
+        ExportedRow {
+            key: JsonBytes(&row.key),
+            lease: row.lease.is_some().then(|| row.lease.to_string()),
+            value: JsonBytes(&row.value),
+        }
+    }
 }
 
 /// Runs `quicraft export`. On failure no new file is created, and the last line in a pipe or device
@@ -148,12 +158,7 @@ pub(crate) async fn export(
         if leased.skips(row.lease.is_some()) {
             return;
         }
-        let exported = ExportedRow {
-            key: JsonBytes(&row.key),
-            lease: row.lease.is_some().then(|| row.lease.to_string()),
-            value: JsonBytes(&row.value),
-        };
-        output.push_json(line, &exported);
+        output.push_json(line, &ExportedRow::of(row));
         line.push(b'\n');
     });
     written.await.map_err(|failure| target.failure(failure))?;

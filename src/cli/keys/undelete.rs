@@ -26,7 +26,9 @@ use crate::cli::console::{
     ClientFlags, Failure, HistoryPoint, Output, Result, confirm, eprint_line, human_bytes, keys,
     terminal_text,
 };
-use crate::client::{Client, Error, Keys, LeaseId, Row, ScanRequest, StepResult, Txn, key, range};
+use crate::client::{
+    Action, Client, Error, Keys, LeaseId, Row, ScanRequest, StepResult, Txn, key, range,
+};
 use crate::proto::lease::FATES_MAX;
 use crate::proto::mode::Mode;
 use crate::proto::size::{PlainBytes, StoredBytes};
@@ -85,7 +87,8 @@ pub(crate) async fn run(
     plan.collect(client, &selected, revision).await?;
 
     let changed_before = plan.changed.keys;
-    let mut progress = Progress { written: 0, changed: changed_before, ended: plan.ended.keys };
+    let mut progress =
+        Progress { changed: changed_before, ended: plan.ended.keys, ..Progress::default() };
     let action = format!("restore {} {scope} from revision {revision}", keys(plan.wanted.keys));
     if plan.wanted.keys > 0 && (yes || confirm::prompt(&action, client, flags).await?) {
         if let Err(failure) = plan.execute(client, &mut progress).await {
@@ -101,7 +104,7 @@ pub(crate) async fn run(
         }
     }
 
-    let Progress { written, changed, ended } = progress;
+    let Progress { written, changed, ended, .. } = progress;
     let json =
         json!({"keys": written, "of_revision": revision, "left_out": ended, "skipped": changed});
     let in_cluster = flags.in_cluster(client, output).await;
@@ -136,12 +139,15 @@ struct Difference {
     current_bytes: Option<usize>,
 }
 
+#[derive(Default)]
 struct Progress {
     written: u64,
     /// The number of keys that keep another value.
     changed: u64,
     /// The number of keys that were skipped because of their lease.
     ended: u64,
+    /// Whether a page has had existing keys between those to restore.
+    has_met_keys: bool,
 }
 
 impl Plan {
@@ -247,37 +253,34 @@ impl Plan {
         page: &[Line],
         progress: &mut Progress,
     ) -> Result<(), Error> {
-        let (mut txn, mut sent, mut expired) = (Txn::new(), Vec::new(), Vec::new());
+        let (mut puts, mut sent, mut expired) = (Vec::new(), Vec::new(), Vec::new());
         for line in page {
             let plain = || key(&*line.key).put(&*line.value);
             let leased = line.lease.as_ref().map(|_| self.leases.attach(plain(), lease_of(line)));
             if leased == Some(None) && !self.leased {
                 expired.push(line);
-                continue;
+            } else {
+                puts.push(leased.flatten().unwrap_or_else(plain));
+                sent.push(line);
             }
-            let put = Txn::new().then(leased.flatten().unwrap_or_else(plain));
-            txn =
-                txn.then(if self.overwrite { put } else { put.when(key(&*line.key).is_missing()) });
-            sent.push(line);
         }
-        let done = client.transact(&txn).await?;
+
+        let mut txn = puts.into_iter().fold(Txn::new(), Txn::then);
+        if let Some((first, last)) = sent.first().zip(sent.last())
+            && !self.overwrite
+        {
+            // One condition costs much less than one per key, and holds after a range delete.
+            txn = txn.when(range(&*first.key, [&*last.key, &[0]].concat()).is_missing());
+        }
+        if !progress.has_met_keys && client.transact(&txn).await?.succeeded {
+            progress.written += sent.len() as u64;
+        } else {
+            progress.has_met_keys = true;
+            restore_missing(client, txn.then, &sent, progress).await?;
+        }
 
         progress.ended += expired.len() as u64;
         expired.iter().for_each(|line| report_skipped(&line.key, HAS_ENDED));
-        for (index, line) in sent.into_iter().enumerate() {
-            let is_written = match done.results.as_ref().and_then(|results| results.get(index)) {
-                _ if self.overwrite => true,
-                Some(result) => matches!(result, StepResult::Txn { succeeded: true, .. }),
-                // A compaction has discarded the results.
-                None => client.get(&line.key).await?.is_some_and(|it| it.bytes == line.value),
-            };
-            if is_written {
-                progress.written += 1;
-            } else {
-                progress.changed += 1;
-                report_skipped(&line.key, HAS_CHANGED);
-            }
-        }
         Ok(())
     }
 
@@ -310,6 +313,34 @@ impl Plan {
         let is_tight = size_max > StoredBytes(leader.store_bytes_max / 2);
         Ok(is_tight || leader.store_limited_by.is_some())
     }
+}
+
+/// Executes each put whose key is missing, in one transaction.
+async fn restore_missing(
+    client: &Client,
+    puts: Vec<Action>,
+    lines: &[&Line],
+    progress: &mut Progress,
+) -> Result<(), Error> {
+    let if_missing =
+        |(put, line): (Action, &&Line)| Txn::new().when(key(&*line.key).is_missing()).then(put);
+    let txn = puts.into_iter().zip(lines).map(if_missing).fold(Txn::new(), Txn::then);
+    let done = client.transact(&txn).await?;
+
+    for (index, line) in lines.iter().enumerate() {
+        let is_written = match done.results.as_ref().and_then(|results| results.get(index)) {
+            Some(result) => matches!(result, StepResult::Txn { succeeded: true, .. }),
+            // A compaction has discarded the results.
+            None => client.get(&line.key).await?.is_some_and(|it| it.bytes == line.value),
+        };
+        if is_written {
+            progress.written += 1;
+        } else {
+            progress.changed += 1;
+            report_skipped(&line.key, HAS_CHANGED);
+        }
+    }
+    Ok(())
 }
 
 /// The second and the first half of the keys, in the order for a stack.

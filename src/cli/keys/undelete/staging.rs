@@ -7,12 +7,11 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::PathBuf;
 
-use serde_json::json;
 use tempfile::NamedTempFile;
 
 use crate::batch_size::{UNDELETE_PAGE_BYTES, UNDELETE_PAGE_KEYS};
-use crate::cli::console::{Failure, Result, json_bytes};
-use crate::cli::keys::jsonl::{Line, parse};
+use crate::cli::console::{Failure, Result};
+use crate::cli::keys::jsonl::{ExportedRow, Line, parse};
 use crate::client::Row;
 
 #[derive(Default)]
@@ -32,12 +31,11 @@ impl Staging {
             self.flush().map_err(failure)?;
         }
         self.keys += 1;
-        let mut line = json!({"key": json_bytes(&row.key), "value": json_bytes(&row.value)});
-        if row.lease.is_some() {
-            self.has_leases = true;
-            line["lease"] = row.lease.to_string().into();
-        }
-        writeln!(self.buffer, "{line}").map_err(failure)
+        self.has_leases |= row.lease.is_some();
+        serde_json::to_writer(&mut self.buffer, &ExportedRow::of(row))
+            .map_err(|error| failure(error.into()))?;
+        self.buffer.push(b'\n');
+        Ok(())
     }
 
     /// Whether the keys need several transactions.
