@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::{convert::Infallible, io, sync::mpsc, thread, time::Duration};
 
 #[cfg(feature = "storage")]
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
 
 /// How long a thread for blocking work stays idle before it exits.
@@ -39,6 +39,53 @@ pub(crate) fn start_runtime(name: &str, workers: usize) -> io::Result<Runtime> {
     let runtime = builder.thread_name(name).thread_keep_alive(IDLE_TIMEOUT).enable_all().build()?;
     reserve_blocking_thread(&runtime);
     Ok(runtime)
+}
+
+/// The threads on which a group of tasks runs. Dropping them cancels these tasks without waiting.
+#[cfg(feature = "storage")]
+pub(crate) struct Workers {
+    handle: Handle,
+    runtime: Option<Runtime>,
+}
+
+#[cfg(feature = "storage")]
+impl Workers {
+    /// Starts `count` threads. If that is 0, the tasks belong to the current runtime instead.
+    ///
+    /// # Errors
+    /// See [`start_runtime`].
+    pub(crate) fn start(name: &str, count: usize) -> io::Result<Workers> {
+        let runtime = (count > 0).then(|| start_runtime(name, count)).transpose()?;
+        let handle = runtime.as_ref().map_or_else(Handle::current, |it| it.handle().clone());
+        Ok(Workers { handle, runtime })
+    }
+
+    pub(crate) fn handle(&self) -> &Handle {
+        &self.handle
+    }
+
+    /// Calls `start`, whose tasks and sockets then belong to these threads.
+    pub(crate) fn enter<T>(&self, start: impl FnOnce() -> T) -> T {
+        let _context = self.handle.enter();
+        start()
+    }
+
+    /// Cancels the tasks, and waits until the threads have dropped them.
+    pub(crate) async fn stop(mut self) {
+        let runtime = self.runtime.take();
+        let stop = |runtime: Runtime| runtime.shutdown_timeout(Duration::from_secs(10));
+        // The task fails only while the process exits.
+        let _ = spawn_blocking(move || runtime.map(stop)).await;
+    }
+}
+
+#[cfg(feature = "storage")]
+impl Drop for Workers {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
 }
 
 /// Keeps one thread available for blocking work, until the runtime shuts down.
@@ -102,6 +149,16 @@ pub(crate) fn spawn<T: Send + 'static>(
     tokio::spawn(work)
 }
 
+/// Spawns a task on the given runtime.
+#[cfg(feature = "storage")]
+pub(crate) fn spawn_on<T: Send + 'static>(
+    runtime: &Handle,
+    work: impl Future<Output = T> + Send + 'static,
+) -> JoinHandle<T> {
+    let work: Boxed<'static, T> = Box::pin(work);
+    runtime.spawn(work)
+}
+
 /// Runs blocking work on the runtime's blocking thread pool.
 #[cfg(feature = "storage")]
 pub(crate) fn spawn_blocking<T: Send + 'static>(
@@ -115,7 +172,7 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(
 /// thread in the meantime.
 #[cfg(feature = "storage")]
 pub(crate) fn block_on_io<T>(work: impl FnOnce() -> T) -> T {
-    use tokio::runtime::{Handle, RuntimeFlavor};
+    use tokio::runtime::RuntimeFlavor;
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
         _ => work(),

@@ -13,7 +13,6 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::port::PortGuard;
 use super::tls::Acceptors;
 use crate::enrollment::{
     ALPN, EnrollResponse, NODE_ALPN, NodeRequest, NodeResponse, Request, Response, Step,
@@ -23,23 +22,23 @@ use crate::pki::verify_signature;
 use crate::proto::audit::{AuditPort, AuditResult};
 use crate::quic::fallback;
 use crate::server::{Attempt, Remote, Service, TcpLimiter, enroll, enroll_node};
-use crate::task;
+use crate::task::{self, Workers};
 use crate::tls::{ClientAuth, RejectionLog};
 
 /// Starts accepting enrollment requests on a dedicated thread.
-pub(super) fn open(native: &Endpoint, service: Arc<Service>) -> io::Result<PortGuard> {
+pub(super) fn open(native: &Endpoint, service: Arc<Service>) -> io::Result<Workers> {
     let port = fallback::listen_tcp(native).ok_or(io::ErrorKind::NotConnected)?;
     let mut streams = port.tls_connections();
     let acceptors = Arc::new(Acceptors::new(&[NODE_ALPN, ALPN], ClientAuth::Off));
     let limiter = TcpLimiter::for_http();
     let refusals = Arc::new(RejectionLog::default());
-    let runtime = task::start_runtime("join", 1)?;
+    let workers = Workers::start("join", 1)?;
     let issuing = Arc::downgrade(&service);
     task::spawn(async move {
         port.wait_until_listening().await;
         issuing.upgrade().inspect(|service| service.enrollment.issuer.open());
     });
-    runtime.spawn(async move {
+    workers.handle().spawn(async move {
         while let Some(stream) = streams.recv().await {
             if !service.enrollment.issuer.has_signer() {
                 continue;
@@ -62,7 +61,7 @@ pub(super) fn open(native: &Endpoint, service: Arc<Service>) -> io::Result<PortG
             });
         }
     });
-    Ok(PortGuard(Some(runtime)))
+    Ok(workers)
 }
 
 /// Reads one enrollment request and sends its response.

@@ -23,21 +23,22 @@ use quinn::Endpoint;
 
 use crate::quic::Keyring;
 use crate::server::{Overview, Service, Settings};
+use crate::task::Workers;
 use crate::tls::ExternalKeyring;
 
 /// The frontends of a node, with the TCP listeners that they bind. The HTTP frontend is served as
 /// soon as it is bound, and stays available while the node is being repaired.
 pub struct Frontends {
     site: Arc<http::Site>,
-    _http: Option<port::PortGuard>,
-    _etcd_metrics: Option<port::PortGuard>,
+    _http: Option<Workers>,
+    _etcd_metrics: Option<Workers>,
     etcd: Option<etcd::Port>,
 }
 
 /// A handle that keeps the etcd and enrollment frontends running until it is dropped.
 pub struct FrontendsGuard {
-    _etcd: Option<port::PortGuard>,
-    _join: Option<port::PortGuard>,
+    _etcd: Option<Workers>,
+    _join: Option<Workers>,
 }
 
 impl Frontends {
@@ -63,7 +64,7 @@ impl Frontends {
         etcd::check_files(settings)
     }
 
-    /// Starts serving clients. Native clients connect through `endpoint`.
+    /// Starts serving clients on the current runtime. Native clients connect through `endpoint`.
     pub fn open(
         &self,
         service: Arc<Service>,

@@ -14,12 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
-use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
 use self::listener::{Address, Incoming, Listener};
 use crate::server::{EtcdPort, EtcdUrl, TcpLimiter, TcpPermit};
-use crate::task;
+use crate::task::{self, Workers};
 
 /// The bound listeners of one frontend, which may not be served yet.
 pub(super) struct Port {
@@ -37,9 +36,6 @@ enum Schemes {
     /// The address is listed with and without TLS, so the first byte of a connection decides.
     Both,
 }
-
-/// A handle that keeps a port served until it is dropped.
-pub(super) struct PortGuard(pub(super) Option<Runtime>);
 
 impl Port {
     /// Binds one address.
@@ -81,7 +77,7 @@ impl Port {
     }
 
     /// Runs `handler` for each connection, until it finishes or the connection is evicted. Its last
-    /// argument says whether the client uses TLS.
+    /// argument says whether the client uses TLS. The port is served until its threads are dropped.
     ///
     /// # Errors
     /// If the worker threads cannot be started.
@@ -91,8 +87,9 @@ impl Port {
         threads: usize,
         limiter: &Arc<TcpLimiter>,
         handler: impl Fn(TcpStream, Arc<TcpPermit>, bool) -> F + Clone + Send + 'static,
-    ) -> io::Result<PortGuard> {
-        let runtime = task::start_runtime(name, threads)?;
+    ) -> io::Result<Workers> {
+        let workers = Workers::start(name, threads)?;
+        let runtime = workers.handle();
         runtime.spawn(Arc::clone(limiter).reclaim_memory());
         for &(ref listener, schemes) in &self.listeners {
             let _context = runtime.enter();
@@ -107,7 +104,15 @@ impl Port {
             };
             runtime.spawn(accept(listener, self.clients, Arc::clone(limiter), handler));
         }
-        Ok(PortGuard(Some(runtime)))
+        Ok(workers)
+    }
+
+    /// Keeps the port, and thus the files of its Unix sockets, for as long as it is served.
+    pub(super) fn keep_on(self, workers: &Workers) {
+        workers.handle().spawn(async move {
+            let _port = self;
+            std::future::pending::<()>().await;
+        });
     }
 }
 
@@ -159,35 +164,6 @@ async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
                 tracing::debug!("a connection for {clients} was closed: {error}");
             }
         });
-    }
-}
-
-impl PortGuard {
-    /// Keeps a port, and thus the files of its Unix sockets, for as long as it is served.
-    pub(super) fn hold(&self, port: Port) {
-        if let Some(runtime) = &self.0 {
-            runtime.spawn(async move {
-                let _port = port;
-                std::future::pending::<()>().await;
-            });
-        }
-    }
-
-    /// Stops serving, and waits until the threads have closed their sockets.
-    pub(super) async fn close(mut self) {
-        let runtime = self.0.take();
-        let stop = |runtime: Runtime| runtime.shutdown_timeout(Duration::from_secs(10));
-        // The task fails only while the process exits.
-        let _ = task::spawn_blocking(move || runtime.map(stop)).await;
-    }
-}
-
-impl Drop for PortGuard {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            // Do not wait for open requests: the node will never respond to them.
-            runtime.shutdown_background();
-        }
     }
 }
 

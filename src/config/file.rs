@@ -173,7 +173,7 @@ impl Config {
                 ("store_max", "auto") => Some(show_size(settings.store_bytes_max)),
                 ("value_cache", "auto") => Some(show_size(settings.value_cache_bytes)),
                 ("segment", "auto") => Some(show_size(settings.segment_bytes)),
-                ("api_threads", "auto") => Some(settings.etcd.threads.to_string()),
+                ("api_threads", "auto") => Some(settings.threads.api.to_string()),
                 _ => None,
             };
             let mut origin = self.origin(key.name).to_string();

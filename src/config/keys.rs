@@ -172,6 +172,8 @@ pub static KEYS: [Key; 52] = keys! {
         "Listen address for peer traffic";
     "client_listen" "IP:PORT" => settings.client_listen: Optional("off", LISTEN),
         "Listen address for native clients, or off";
+    "api_threads" "N" => api_threads: Optional("auto", count(1, 256)),
+        "Number of threads that serve clients";
     "etcd_listen" "ADDRESSES" => settings.etcd.listen: List("off", ETCD_LISTEN),
         "Comma-separated listen addresses or URLs for the etcd API, or off";
     "etcd_advertise" "ADDRESSES" => settings.etcd.advertise: List("auto", ETCD_ADVERTISE),
@@ -212,8 +214,6 @@ pub static KEYS: [Key; 52] = keys! {
         "Idle time after which an etcd auth token expires";
     "etcd_progress" "DURATION" => settings.etcd.progress: PROGRESS,
         "Interval between progress notifications on an idle etcd watch";
-    "api_threads" "N" => api_threads: Optional("auto", count(1, 256)),
-        "Number of threads that serve the etcd API";
     "http_listen" "IP:PORT" => settings.http.listen: OPTIONAL_LISTEN,
         "Listen address for health probes, metrics and the status page, or off";
     "http_tls" "BOOL" => settings.http.is_tls: BOOLEAN,

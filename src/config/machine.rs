@@ -17,7 +17,7 @@ use rustix::system::sysinfo;
 use super::forms::show_size;
 use crate::cpus;
 use crate::proto::limits::VALUE_BYTES_MAX_DEFAULT;
-use crate::server::MemoryBudget;
+use crate::server::{MemoryBudget, ThreadLayout};
 
 /// A limit in bytes, and its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +39,7 @@ pub(super) struct Machine {
     pub(super) memory: Option<Limit>,
     /// The address space limit, if any.
     pub(super) address_space: Option<Limit>,
+    pub(super) threads: ThreadLayout,
 }
 
 impl Machine {
@@ -69,7 +70,8 @@ impl Machine {
         let lowest =
             |limits: &[Option<Limit>]| limits.iter().flatten().copied().min_by_key(|it| it.bytes);
         let address_space = lowest(address_space);
-        Machine { memory: lowest(&[lowest(memory), address_space]), address_space }
+        let memory = lowest(&[lowest(memory), address_space]);
+        Machine { memory, address_space, threads: ThreadLayout::MINIMAL }
     }
 
     /// Applies the `memory_max` setting, which can only lower the available memory.
@@ -78,10 +80,16 @@ impl Machine {
         Machine { memory: setting.into_iter().chain(self.memory).min_by_key(|it| it.bytes), ..self }
     }
 
+    /// Applies the `api_threads` setting, or its default.
+    pub(super) fn with_api_threads(self, setting: Option<usize>) -> Machine {
+        let api = setting.unwrap_or_else(|| self.api_threads());
+        Machine { threads: ThreadLayout { api }, ..self }
+    }
+
     /// The memory budget of a node on this machine, in whole MiB.
     pub(super) fn budget(&self, value_bytes_max: usize) -> MemoryBudget {
         let total = self.memory.map_or(MEMORY_BYTES_DEFAULT, |all| all.bytes);
-        MemoryBudget::new(total & !((1 << 20) - 1), value_bytes_max)
+        MemoryBudget::new(total & !((1 << 20) - 1), value_bytes_max).with_threads(self.threads)
     }
 
     /// The default `store_max`.
@@ -112,9 +120,9 @@ impl Machine {
         1 << share.ilog2()
     }
 
-    /// The default number of etcd API threads: half of the CPUs that the memory justifies. The
+    /// The default number of API threads: half of the CPUs that the memory justifies. The
     /// other half is left for the event loop and the threads that process the resulting requests.
-    pub(super) fn api_threads(&self) -> usize {
+    fn api_threads(&self) -> usize {
         let cpus = cpus::within(self.budget(VALUE_BYTES_MAX_DEFAULT).total());
         (cpus / 2).clamp(1, API_THREADS_MAX)
     }
@@ -221,7 +229,7 @@ const SEGMENT_MEMORY_DIVISOR: u64 = 16;
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// Limits a WAL segment to 1/N of the disk, which holds two partly filled segments and a reserve.
 const SEGMENT_DISK_DIVISOR: u64 = 64;
-/// Upper bound for the default number of etcd API threads. More would overload the node.
+/// Upper bound for the default number of API threads. More would overload the node.
 const API_THREADS_MAX: usize = 8;
 /// Limits the store to 1/N of the address space. Up to three arenas (store memory regions) of twice
 /// the store size are mapped at a time, and the WAL and threads also need address space.

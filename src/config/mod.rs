@@ -41,6 +41,7 @@ use crate::proto::limits::{TXN_OPERATIONS_MAX_DEFAULT, VALUE_BYTES_MAX_DEFAULT};
 use crate::proto::mode::Mode;
 use crate::server::{
     EtcdMemberSettings, EtcdPort, EtcdTls, HttpPort, LogIo, Member, MemoryBudget, Settings,
+    ThreadLayout,
 };
 use crate::text_input::{self, SETTINGS_BYTES_MAX};
 use crate::tls::{ExternalFiles, TlsPolicy};
@@ -175,6 +176,7 @@ impl Config {
                 transfer_rate: 256 << 20,
                 backup_target: None,
                 memory: MemoryBudget::AMPLE,
+                threads: ThreadLayout::MINIMAL,
                 store_bytes_max: 0,
                 value_cache_bytes: 0,
                 quota_bytes: None,
@@ -225,7 +227,6 @@ impl Config {
             has_v2_flag: false,
             has_strict_reconfig: false,
             progress: Duration::from_secs(600),
-            threads: 0,
         }
     }
 
@@ -283,10 +284,10 @@ impl Config {
             }];
             self.member_origins = vec![Origin::Default];
         }
-        let machine = machine.limited_to(self.memory_max);
+        let machine = machine.limited_to(self.memory_max).with_api_threads(self.api_threads);
         let settings = &mut self.settings;
         settings.memory = machine.budget(settings.value_bytes_max);
-        settings.etcd.threads = self.api_threads.unwrap_or_else(|| machine.api_threads());
+        settings.threads = machine.threads;
         let disk = disk::disk_bytes(&settings.data);
         settings.segment_bytes = self.segment.unwrap_or_else(|| machine.segment_bytes(disk));
         settings.store_bytes_max = self.store_max.unwrap_or_else(|| machine.store_bytes());

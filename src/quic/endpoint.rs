@@ -14,8 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-#[cfg(not(feature = "server"))]
-use quinn::TokioRuntime as EndpointRuntime;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
     AsyncUdpSocket, Connection, ConnectionError, Endpoint, EndpointConfig, Incoming, Runtime,
@@ -29,7 +27,7 @@ use super::handshake_queue::HandshakeQueue;
 use super::network::{ANY_SOURCE, Network, OsNetwork, canonical};
 use super::rate_limit::RateLimit;
 #[cfg(feature = "server")]
-use super::runtime::EndpointRuntime;
+use super::runtime::endpoint_runtime;
 use super::{Error, Mtu, PortKind, explain, transport};
 use crate::pki::{Certificate, Credentials, Identity, node_dns_name};
 use crate::tls;
@@ -191,7 +189,7 @@ pub(super) fn open(
     let socket = transport::bind(addr, server.is_some())?;
     let config = transport::endpoint(secret.as_ref(), mtu)?;
     let failed = |source| Error::Bind { addr, source };
-    let udp = EndpointRuntime.wrap_udp_socket(socket).map_err(failed)?;
+    let udp = endpoint_runtime().wrap_udp_socket(socket).map_err(failed)?;
     assemble(udp, Arc::new(OsNetwork), config, server, secret, ignored).map_err(failed)
 }
 
@@ -227,8 +225,13 @@ fn assemble(
             socket = Arc::new(HandshakeQueue::new(socket, id_key, Arc::clone(ignored)));
         }
     }
-    let runtime = Arc::new(WithBackpressure(EndpointRuntime));
+    let runtime = Arc::new(WithBackpressure(endpoint_runtime()));
     Endpoint::new_with_abstract_socket(config, server, socket, runtime)
+}
+
+#[cfg(not(feature = "server"))]
+fn endpoint_runtime() -> impl Runtime {
+    quinn::TokioRuntime
 }
 
 /// Dials the node `node_name`, or else any node of this cluster.

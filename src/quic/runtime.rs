@@ -18,14 +18,20 @@ use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::runtime::Handle;
 use tokio::time::{Sleep, sleep, sleep_until};
 
 use super::send_buffer::SendBuffer;
 use crate::lock::Mutex;
 
-/// The runtime of a QUIC endpoint.
+/// Runs an endpoint and all its connections on the tokio runtime that has opened the endpoint, even
+/// if another one dials.
+pub(super) fn endpoint_runtime() -> impl Runtime {
+    EndpointRuntime(Handle::current())
+}
+
 #[derive(Debug)]
-pub(super) struct EndpointRuntime;
+struct EndpointRuntime(Handle);
 
 impl Runtime for EndpointRuntime {
     fn new_timer(&self, deadline: Instant) -> Pin<Box<dyn AsyncTimer>> {
@@ -33,7 +39,7 @@ impl Runtime for EndpointRuntime {
     }
 
     fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        TokioRuntime.spawn(future);
+        self.0.spawn(future);
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {

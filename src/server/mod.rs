@@ -84,6 +84,7 @@ pub use service::{ClusterView, Position, Service};
 pub use settings::etcd_url::EtcdUrl;
 pub use settings::memory::MemoryBudget;
 pub use settings::setup::renew_if_invalid;
+pub use settings::threads::ThreadLayout;
 pub use settings::{
     EtcdMemberSettings, EtcdPort, EtcdTls, ExternalFiles, GrpcKeepAlive, HttpPort, JwtSettings,
     LogIo, Member, PeerFiles, Settings,

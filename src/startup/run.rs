@@ -16,7 +16,7 @@ use crate::cpus;
 use crate::proto::address::check_address;
 use crate::proto::report::Start;
 use crate::server::{self, Overview, Phase, RunOutcome, Settings};
-use crate::task::{self, LocalBoxed};
+use crate::task::{self, LocalBoxed, Workers};
 
 /// How a node was started.
 pub struct Launch {
@@ -86,13 +86,22 @@ async fn serve(
         task::spawn(bootstrap::watch_bootstrap(settings.clone(), Arc::clone(&overview)));
     }
     let rejoin = join::rejoin_callback(settings);
+    let peers = Workers::start("peer", settings.threads.peers()).map_err(server::Error::Threads)?;
     let mut restarts = 0;
     let mut port_tries = PORT_TRIES;
     while restarts < RESTARTS_MAX {
         let mut open = None;
         let open_frontends =
             |service, endpoint, keyring| open = Some(frontends.open(service, endpoint, keyring));
-        let ended = server::run(settings, &overview, open_frontends, &mut shutdown, &rejoin).await;
+        let ended = server::run(
+            settings,
+            &overview,
+            peers.handle(),
+            open_frontends,
+            &mut shutdown,
+            &rejoin,
+        )
+        .await;
         drop(open);
         // Do not restart for a repair during a shutdown: the next start repairs the data.
         let is_stopping = overview.activity().phase() == Phase::Stopping;

@@ -43,6 +43,9 @@ pub fn clear_env(command: &mut Command) {
             command.env_remove(name);
         }
     }
+    if let Some(threads) = env::var_os("TEST_API_THREADS") {
+        command.env("QUICRAFT_API_THREADS", threads);
+    }
 }
 
 /// Replaces `SIG_IGN`, which a child process inherits, with an empty handler, which it does not.

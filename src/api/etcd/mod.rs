@@ -43,6 +43,7 @@ use super::port;
 pub use crate::proto::etcd as messages;
 use crate::quic::Keyring;
 use crate::server::{ClientMemory, Service, Settings, TcpLimiter};
+use crate::task::Workers;
 use crate::tls::ExternalKeyring;
 pub use endpoint::fuzz;
 use endpoint::routes;
@@ -101,19 +102,16 @@ impl Port {
         site: Arc<Site>,
         native: super::quic::Frontend,
         keyring: Keyring,
-    ) -> io::Result<port::PortGuard> {
+    ) -> io::Result<Workers> {
         let external = Arc::clone(&self.external);
         let shared =
             Shared::new(service, site, native, &self.settings, keyring, external, routes::calls);
         let shared = Arc::new(shared.with_jwt(self.jwt.clone()));
         let limiter = TcpLimiter::for_etcd(Arc::clone(&shared.service.limits.accounts.etcd));
-        self.port.serve(
-            "api",
-            self.settings.etcd.threads,
-            &limiter,
-            move |stream, permit, is_tls| {
-                endpoint::connection::serve(stream, is_tls, Arc::clone(&shared), permit)
-            },
-        )
+        // Several API threads are the current runtime. A single one serves only this port.
+        let own_threads = usize::from(self.settings.threads.clients() == 0);
+        self.port.serve("api", own_threads, &limiter, move |stream, permit, is_tls| {
+            endpoint::connection::serve(stream, is_tls, Arc::clone(&shared), permit)
+        })
     }
 }

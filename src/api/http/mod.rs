@@ -48,16 +48,17 @@ pub(super) use routes::{is_probe, respond};
 pub use site::Site;
 
 use self::connection::Listener;
-use super::port::{self, Port};
+use super::port::Port;
 use super::tls::Acceptors;
 use crate::server::{EtcdPort, Settings, TcpLimiter};
+use crate::task::Workers;
 use crate::tls::{ClientAuth, ExternalKeyring};
 
 /// Binds and serves the HTTP port, if one is configured.
 ///
 /// # Errors
 /// If the address cannot be bound, or the thread cannot be started.
-pub(super) fn open(settings: &Settings, site: &Arc<Site>) -> io::Result<Option<port::PortGuard>> {
+pub(super) fn open(settings: &Settings, site: &Arc<Site>) -> io::Result<Option<Workers>> {
     let Some(address) = settings.http.listen else { return Ok(None) };
     let port = Port::bind(address, settings.http.is_tls, "HTTP")?;
     let acceptors = Acceptors::new(PROTOCOLS, ClientAuth::Optional);
@@ -72,7 +73,7 @@ pub(super) fn open_etcd_metrics(
     etcd: &EtcdPort,
     site: &Arc<Site>,
     external: Arc<ExternalKeyring>,
-) -> io::Result<Option<port::PortGuard>> {
+) -> io::Result<Option<Workers>> {
     let Some(port) = Port::bind_urls(&etcd.metrics_listen, etcd, "etcd metrics")? else {
         return Ok(None);
     };
@@ -80,14 +81,14 @@ pub(super) fn open_etcd_metrics(
     serve(port, Listener { site: Arc::clone(site), acceptors, is_etcd_metrics: true }).map(Some)
 }
 
-fn serve(port: Port, listener: Listener) -> io::Result<port::PortGuard> {
+fn serve(port: Port, listener: Listener) -> io::Result<Workers> {
     let limiter = TcpLimiter::for_http();
     let listener = Arc::new(listener);
     // One dedicated thread is enough, and it responds however busy the other frontends are.
     let guard = port.serve("http", 1, &limiter, move |stream, permit, is_tls| {
         connection::serve(stream, is_tls, Arc::clone(&listener), permit)
     })?;
-    guard.hold(port);
+    port.keep_on(&guard);
     Ok(guard)
 }
 

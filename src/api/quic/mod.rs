@@ -48,12 +48,12 @@ use crate::task;
 pub struct Frontend {
     streams: Arc<Streams>,
     site: Arc<Site>,
-    /// The runtime of the node's event loop, on which all streams are served.
+    /// The runtime on which all streams are served.
     runtime: Handle,
 }
 
 impl Frontend {
-    /// Must be called on the runtime of the node's event loop.
+    /// Creates a frontend that serves its streams on the current runtime.
     pub fn new(service: Arc<Service>, site: Arc<Site>) -> Frontend {
         service.render_metrics.get_or_init(|| {
             |service| metrics::native(&service.activity, Some(service)).render(None).text
@@ -70,7 +70,8 @@ impl Frontend {
 
     /// Serves an authenticated connection until it is closed.
     pub fn serve(&self, connection: Connection, caller: Arc<Caller>) {
-        let (frontend, _context) = (self.clone(), self.runtime.enter());
-        task::spawn(async move { clients::serve_streams(&frontend, &connection, &caller).await });
+        let frontend = self.clone();
+        let served = async move { clients::serve_streams(&frontend, &connection, &caller).await };
+        task::spawn_on(&self.runtime, served);
     }
 }

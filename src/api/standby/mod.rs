@@ -33,19 +33,20 @@ pub(crate) use self::status::OwnMember;
 pub(crate) use self::upstream::connect_to_member;
 use self::upstream::{Dialer, Upstream};
 use super::http::BusyBody;
-use super::port::{Port, PortGuard};
+use super::port::Port;
 use super::tls::Acceptors;
 use crate::pki::Credentials;
 use crate::proto::standby::StandbyStatus;
 use crate::quic::Descriptor;
 use crate::server::{ClientMemory, EtcdUrl, Settings, TcpLimiter, TcpPermit};
+use crate::task::Workers;
 use crate::tls::ExternalKeyring;
 
 /// The client and metrics listeners of a standby.
 pub(crate) struct Proxy {
     router: Arc<Router>,
     dialer: Arc<Dialer>,
-    ports: Vec<(Port, PortGuard)>,
+    ports: Vec<(Port, Workers)>,
     monitors: JoinSet<()>,
 }
 
@@ -87,8 +88,8 @@ impl Proxy {
             };
             let serve =
                 move |stream, permit, is_tls| Arc::clone(&listener).serve(stream, permit, is_tls);
-            let guard =
-                port.serve("standby", if is_metrics { 1 } else { etcd.threads }, &limiter, serve)?;
+            let threads = if is_metrics { 1 } else { settings.threads.api };
+            let guard = port.serve("standby", threads, &limiter, serve)?;
             ports.push((port, guard));
         }
         let dialer = Arc::new(Dialer::new(settings));
@@ -122,7 +123,7 @@ impl Proxy {
     /// Closes all connections, and returns once the ports are free.
     pub(crate) async fn close(self) {
         for (_port, guard) in self.ports {
-            guard.close().await;
+            guard.stop().await;
         }
     }
 }

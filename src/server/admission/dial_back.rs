@@ -28,7 +28,7 @@ use crate::quic::fallback::wire;
 use crate::quic::network;
 use crate::quic::{self, PortKind};
 use crate::random;
-use crate::server::limits::ports::Ports;
+use crate::server::limits::ports::{PortRuntimes, Ports};
 use crate::server::settings::setup::load_credentials;
 use crate::server::{Error, Gate, Gates, Member, Settings};
 use crate::task;
@@ -65,7 +65,8 @@ impl JoinListener {
         let listen = move || {
             runtime.block_on(async {
                 let gates = Gates::new(settings.memory);
-                let ports = match Ports::bind(&settings, &credentials, &gates) {
+                let runtimes = PortRuntimes { client: runtime.handle(), peer: runtime.handle() };
+                let ports = match Ports::bind(&settings, &credentials, &gates, runtimes) {
                     Ok(ports) => ports,
                     Err(error) => return drop(opened.send(Err(error))),
                 };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::Endpoint;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
@@ -29,7 +30,7 @@ use crate::server::credentials::{certificates, hosts};
 use crate::server::dispatch::relay;
 use crate::server::error::{Restart, Stop};
 use crate::server::health::evaluation;
-use crate::server::limits::ports::Ports;
+use crate::server::limits::ports::{PortRuntimes, Ports};
 use crate::server::monitoring::slow::lasting::SustainedCauses;
 use crate::server::monitoring::syncs::LogSyncs;
 use crate::server::monitoring::timing::Timing;
@@ -43,20 +44,22 @@ use crate::server::service::{audit, dictionaries, earlier_keys, outage, seen_wri
 use crate::server::settings::setup::{load_options, move_wal, open_options, own_member};
 use crate::server::{Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings};
 use crate::store::{self, snapshot};
-use crate::task::{self, Boxed};
+use crate::task::{self, Boxed, Workers};
 use crate::wal::{self, Writer};
 use crate::{datadir, node};
 
 /// Runs a node until `shutdown` resolves. Must be called on a current-thread tokio runtime.
 /// `start_frontends` starts serving clients, and `overview` exposes the node's state. A node with a
 /// corrupt WAL fetches the missing entries from its peers. If that is impossible, it calls `join`
-/// to request a replacement member.
+/// to request a replacement member. `peers` drives the peer connections, and must outlast the call,
+/// because tasks on this runtime wait for them to close.
 ///
 /// # Errors
 /// See [`Error`]. No error loses an acknowledged write.
 pub async fn run(
     settings: &Settings,
     overview: &Overview,
+    peers: &Handle,
     start_frontends: impl FnOnce(Arc<Service>, Option<Endpoint>, Keyring),
     shutdown: &mut (impl Future<Output = ()> + Unpin),
     join: &JoinFn<'_>,
@@ -70,7 +73,9 @@ pub async fn run(
     let snapshot_dir = node::snapshots_dir(&options.disk, &settings.data);
     // Bind the ports first, so that a port conflict is detected before a lengthy recovery.
     let gates = Gates::new(settings.memory);
-    let ports = Ports::bind(settings, &credentials, &gates)?;
+    let clients = Workers::start("api", settings.threads.clients()).map_err(Error::Threads)?;
+    let runtimes = PortRuntimes { client: clients.handle(), peer: peers };
+    let ports = Ports::bind(settings, &credentials, &gates, runtimes)?;
     let started = Instant::now();
     let mut opening = match node::open(options) {
         Err(error @ node::Error::RepairNeedsSpace(_)) => {
@@ -97,6 +102,7 @@ pub async fn run(
     let watch = watch_certificates(settings, &service, seen, &ports);
     let links = Links::new(LinkContext {
         endpoint: ports.peer.clone(),
+        runtime: peers.clone(),
         etcd_peers: ports.etcd_peers.clone(),
         schemes: Default::default(),
         own,
@@ -104,9 +110,9 @@ pub async fn run(
         advertised: own_member(settings)?.clone(),
         promise_ms,
         service: Arc::clone(&service),
-        serve_dialed: accept_peers(&ports, receiver, Arc::clone(&service)),
+        serve_dialed: accept_peers(&ports, peers, receiver, Arc::clone(&service)),
     });
-    start_frontends(Arc::clone(&service), ports.client.clone(), keyring);
+    clients.enter(|| start_frontends(Arc::clone(&service), ports.client.clone(), keyring));
     let mut background = spawn_background(&service, overview, watch, root_setup, settings)?;
     let result = match opening {
         Opening::Ready(opened) => {
@@ -206,10 +212,12 @@ async fn close(service: &Service, ports: Ports, overview: &Overview) {
 /// Starts accepting connections on the peer port. Returns the handler for dialed connections.
 fn accept_peers(
     ports: &Ports,
+    runtime: &Handle,
     receiver: Option<Receiver>,
     service: Arc<Service>,
 ) -> Box<ServeDialed> {
     let peers = Arc::new(accept::PeerListener {
+        runtime: runtime.clone(),
         receiver,
         service,
         etcd_peers: ports.etcd_peers.clone(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::Endpoint;
+use tokio::runtime::Handle;
 
 use super::gate::Gate;
 use super::handshakes::Handshakes;
@@ -24,6 +25,13 @@ pub(crate) struct Ports {
     pub(crate) etcd_peers: Option<EtcdPeers>,
 }
 
+/// The runtimes that drive the connections of each port.
+#[derive(Clone, Copy)]
+pub(crate) struct PortRuntimes<'a> {
+    pub(crate) client: &'a Handle,
+    pub(crate) peer: &'a Handle,
+}
+
 impl Ports {
     /// Binds both ports.
     ///
@@ -33,20 +41,25 @@ impl Ports {
         settings: &Settings,
         credentials: &Credentials,
         gates: &Gates,
+        runtimes: PortRuntimes<'_>,
     ) -> Result<Ports, Error> {
         let secret = credentials.derive_secret(b"quicraft stateless reset");
         let bind = |kind, address, gate: &Gate| {
             quic::server_endpoint(kind, address, credentials, Some(secret), gate.dropped())
         };
-        let client = settings.client_listen.map(|at| bind(PortKind::Client, at, &gates.client));
-        let client = client.transpose()?;
+        let client = {
+            let _context = runtimes.client.enter();
+            let bound = settings.client_listen.map(|at| bind(PortKind::Client, at, &gates.client));
+            bound.transpose()?.inspect(|client| gates.client.listen_tcp(client))
+        };
+
+        let _context = runtimes.peer.enter();
         let etcd_peers = etcd_peers(settings, credentials)?;
         let peer = match &etcd_peers {
             Some(peers) => peers.listen(settings.peer_listen, secret, gates.peer.dropped())?,
             None => bind(PortKind::Peer, settings.peer_listen, &gates.peer)?,
         };
         gates.peer.listen_tcp(&peer);
-        client.iter().for_each(|client| gates.client.listen_tcp(client));
         Ok(Ports { client, peer, etcd_peers })
     }
 

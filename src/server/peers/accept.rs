@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{Connection, Endpoint, RecvStream, SendStream};
+use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
 use super::intake::Receiver;
@@ -36,6 +37,8 @@ use crate::{task, text};
 
 /// The listener on the peer port.
 pub(crate) struct PeerListener {
+    /// Reads and decodes the Raft messages.
+    pub(crate) runtime: Handle,
     /// Receives snapshots; `None` during a repair.
     pub(crate) receiver: Option<Receiver>,
     pub(crate) service: Arc<Service>,
@@ -475,7 +478,7 @@ impl PeerListener {
         let connection = connection.clone();
         let listener = Arc::clone(self);
         let peer = Arc::clone(peer);
-        task::spawn(async move {
+        task::spawn_on(&self.runtime, async move {
             // Other stream errors mean that the connection was lost, which the dialler reports.
             let read = listener.read(reader, frames, &peer, connection.side().is_client()).await;
             if let Err(error @ quic::Error::Malformed(_)) = read {

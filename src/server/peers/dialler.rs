@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{ApplicationClose, Connection, ConnectionError, Endpoint, SendStream};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -41,6 +42,8 @@ use crate::{proto, server, task, text};
 /// State shared by all peer links.
 pub(crate) struct LinkContext {
     pub(crate) endpoint: Endpoint,
+    /// The runtime that drives `endpoint`, and writes to its streams.
+    pub(crate) runtime: Handle,
     /// Set if the node was started by `quicraft etcd`.
     pub(crate) etcd_peers: Option<EtcdPeers>,
     pub(crate) schemes: Schemes,
@@ -70,6 +73,13 @@ impl LinkContext {
         let credentials = self.service.credentials();
         let kind = PortKind::Peer;
         Ok(quic::dial_anywhere(&self.endpoint, addresses, name, &credentials, kind).await?.0)
+    }
+
+    fn start_writer(&self, stream: SendStream, bytes_max: usize) -> FrameWriter {
+        let (writer, driver) = FrameWriter::new(bytes_max);
+        // The writer task fails only when the connection closes, which the dialler detects itself.
+        task::spawn_on(&self.runtime, driver.drive(stream));
+        writer
     }
 
     /// Builds the hello, which is the first message on a peer connection.
@@ -386,7 +396,7 @@ impl Dialler {
         let control = open(&connection).await?;
         // Ignore the error: it means that the stream is closed, which the first write reports.
         let _ = control.set_priority(CONTROL_PRIORITY);
-        let control = start_writer(control, CONTROL_BYTES_MAX);
+        let control = self.context.start_writer(control, CONTROL_BYTES_MAX);
         // The peer may have been bound to its data directory since the link was created.
         let bound = || self.context.service.membership.admission.borrow().data_of(self.to);
         let hello = self.context.hello(self.to, self.data.or_else(bound));
@@ -394,7 +404,7 @@ impl Dialler {
             encode_frame(buffer, FrameKind::PeerHello, 0, |body| proto::encode(&hello, body));
         });
         sent.map_err(|_| quic::Error::Truncated)?;
-        let append = start_writer(open(&connection).await?, APPEND_BYTES_MAX);
+        let append = self.context.start_writer(open(&connection).await?, APPEND_BYTES_MAX);
         Ok(Established { connection, control, append, is_bound: hello.to_data.is_some() })
     }
 }
@@ -404,13 +414,6 @@ async fn open(connection: &Connection) -> Result<SendStream, quic::Error> {
     let opened = timeout(OPEN_TIMEOUT, connection.open_uni()).await;
     let lost = |error| quic::Error::Lost(quic::explain(&error));
     opened.map_err(|_| quic::Error::TimedOut { addr })?.map_err(lost)
-}
-
-fn start_writer(stream: SendStream, bytes_max: usize) -> FrameWriter {
-    let (writer, driver) = FrameWriter::new(bytes_max);
-    // The writer task fails only when the connection closes, which the dialler detects itself.
-    task::spawn(driver.drive(stream));
-    writer
 }
 
 /// Completes once sent frames have gone unacknowledged for [`SILENCE`]. The monitor starts the

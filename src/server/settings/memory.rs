@@ -10,11 +10,14 @@
 //!   is a budget below [`MemoryBudget::required_bytes`], which is 160 MiB by default.
 //! - A single request or response with a value of the maximum size always fits.
 
+use super::threads::ThreadLayout;
+
 /// The memory that a node may use, and the limits that follow from it. All sizes are in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
     total: u64,
     value_bytes_max: usize,
+    threads: ThreadLayout,
 }
 
 impl MemoryBudget {
@@ -22,7 +25,12 @@ impl MemoryBudget {
     pub const AMPLE: MemoryBudget = MemoryBudget::new(16 << 30, 4 << 20);
 
     pub const fn new(total: u64, value_bytes_max: usize) -> MemoryBudget {
-        MemoryBudget { total, value_bytes_max }
+        MemoryBudget { total, value_bytes_max, threads: ThreadLayout::MINIMAL }
+    }
+
+    /// Sets memory aside for the heaps of these threads.
+    pub fn with_threads(self, threads: ThreadLayout) -> MemoryBudget {
+        MemoryBudget { threads, ..self }
     }
 
     pub fn total(&self) -> u64 {
@@ -49,7 +57,8 @@ impl MemoryBudget {
     fn remaining_bytes(&self) -> u64 {
         let connections = 2 * self.connections() as u64 * CONNECTION_BYTES;
         let buffers = self.buffer_bytes() + self.value_allowance_bytes();
-        self.total.saturating_sub(FIXED_BYTES + buffers + connections + self.log_index_bytes())
+        let fixed = FIXED_BYTES + self.threads.additional() as u64 * THREAD_BYTES;
+        self.total.saturating_sub(fixed + buffers + connections + self.log_index_bytes())
     }
 
     fn store_bytes_min(&self) -> u64 {
@@ -174,6 +183,8 @@ impl MemoryBudget {
 
 /// The program, its threads, the allocator, sockets, and transfers of snapshots and backups.
 const FIXED_BYTES: u64 = 32 << 20;
+/// The stack of an additional thread, and the partly used pages of its heap.
+const THREAD_BYTES: u64 = 4 << 20;
 const BUFFER_BYTES_MIN: u64 = 48 << 20;
 /// The memory of all buffers at their maximum sizes: 512 MiB of responses, 384 MiB of working
 /// memory, 768 MiB of requests, 256 MiB of WAL entries and 128 MiB of watches.
@@ -215,6 +226,13 @@ mod tests {
                 + budget.compacting_store_bytes(budget.store_bytes());
             assert!(sum <= budget.total(), "{} MiB in {budget:?}", sum >> 20);
         }
+    }
+
+    #[test]
+    fn additional_threads_take_their_memory_from_the_store() {
+        let threaded = of_mib(1024).with_threads(ThreadLayout { api: 4 });
+        assert_eq!(of_mib(1024).remaining_bytes() - threaded.remaining_bytes(), 5 * THREAD_BYTES);
+        assert!(of_mib(160).with_threads(ThreadLayout { api: 16 }).required_bytes().is_some());
     }
 
     #[test]

@@ -6,6 +6,7 @@
 pub(super) mod etcd_url;
 pub(super) mod memory;
 pub(super) mod setup;
+pub(super) mod threads;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use self::etcd_url::EtcdUrl;
 use self::memory::MemoryBudget;
+use self::threads::ThreadLayout;
 use crate::pki::Role;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::mode::Mode;
@@ -76,8 +78,6 @@ pub struct EtcdPort {
     pub has_strict_reconfig: bool,
     /// Interval between progress notifications on an idle watch.
     pub progress: Duration,
-    /// Number of threads that serve the etcd port.
-    pub threads: usize,
 }
 
 impl EtcdPort {
@@ -206,6 +206,7 @@ pub struct Settings {
     pub backup_target: Option<String>,
     /// The memory that the process may use.
     pub memory: MemoryBudget,
+    pub threads: ThreadLayout,
     /// Store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
     /// The size of the long values that stay in memory. The others are read from files.

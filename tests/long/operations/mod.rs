@@ -8,3 +8,4 @@ mod slow_requests;
 mod status;
 pub(crate) mod status_page;
 mod systemd;
+mod threads;

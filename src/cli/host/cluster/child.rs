@@ -53,9 +53,9 @@ pub(super) fn start(
     if let Some(name) = std::env::args_os().next() {
         command.arg0(name);
     }
-    // Settings in the environment are meant for a single node and must not apply to all of them.
+    // Settings in the environment are meant for a single node, except for the number of threads.
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("QUICRAFT_") {
+        if name.to_string_lossy().starts_with("QUICRAFT_") && name != "QUICRAFT_API_THREADS" {
             command.env_remove(name);
         }
     }

@@ -110,6 +110,7 @@ fn link_context(
 ) -> LinkContext {
     service.limits.gates.peer.listen_tcp(endpoint);
     let listener = Arc::new(PeerListener {
+        runtime: tokio::runtime::Handle::current(),
         receiver: None,
         service: Arc::clone(service),
         etcd_peers: None,
@@ -118,6 +119,7 @@ fn link_context(
     tokio::spawn(Arc::clone(&listener).accept(endpoint.clone()));
     let address = shared.addresses[own].to_string();
     LinkContext {
+        runtime: tokio::runtime::Handle::current(),
         endpoint: endpoint.clone(),
         etcd_peers: None,
         schemes: Default::default(),
