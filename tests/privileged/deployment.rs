@@ -12,7 +12,15 @@ use crate::site::{Site, WORKSTATION};
 const PAGE: &str = include_str!("../../docs/operate.md");
 const RECOVER: &str = include_str!("../../docs/recover.md");
 const RESTORE: &str = include_str!("../../docs/restore.md");
+const BOOTSTRAP: &str = "Bootstrap the cluster";
+const BY_HAND: &str = "Issue the certificates by hand";
 const NODES: [usize; 3] = [1, 2, 3];
+
+/// The code blocks of a section.
+fn fenced(page: &'static str, heading: &str) -> Vec<&'static str> {
+    let text = page.split("\n## ").find(|it| it.starts_with(heading)).unwrap();
+    text.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1).collect()
+}
 
 struct Deployment {
     /// The running nodes, in the order of their machines.
@@ -31,22 +39,49 @@ impl Deref for Deployment {
 }
 
 impl Deployment {
-    /// Follows the section "Bootstrap the cluster".
+    /// Bootstraps the cluster with certificates that are issued by hand.
     fn bootstrap() -> Deployment {
-        let restore = RESTORE.split("\n## ").find(|it| it.starts_with("Restore the existing"));
-        let sections = [PAGE, restore.unwrap()].into_iter();
-        let fenced = sections.flat_map(|text| text.split("```").skip(1).step_by(2));
-        let blocks = fenced.map(|block| block.split_once('\n').unwrap().1).collect();
-        let mut site = Deployment { nodes: Vec::new(), site: Site::create(), blocks };
+        let (plan, by_hand) = (fenced(PAGE, BOOTSTRAP), fenced(PAGE, BY_HAND));
+        let steps = [&by_hand[..4], &plan[2..], &by_hand[4..]].concat();
+        let mut site = Deployment::with_steps(steps);
         site.run_transcript();
         site.save_block("node.toml");
         site.run_block(&[WORKSTATION]);
+        site.save_block("certs/client.toml");
         site.run_block(&NODES);
         site.start_block(&NODES);
-        site.save_block("certs/client.toml");
         site.run_transcript();
         site.run_transcript();
         site
+    }
+
+    /// The blocks of a bootstrap are followed by those of a restart, a backup and a restore.
+    fn with_steps(mut blocks: Vec<&'static str>) -> Deployment {
+        blocks.extend(fenced(PAGE, "Restart a node"));
+        blocks.extend(fenced(PAGE, "Take a backup"));
+        blocks.extend(fenced(RESTORE, "Restore the existing nodes"));
+        Deployment { nodes: Vec::new(), site: Site::create(), blocks: blocks.into() }
+    }
+
+    /// Runs the blocks of "Restart a node".
+    fn restart_third(&mut self) {
+        self.nodes.pop().unwrap().stop();
+        self.start_block(&[3]);
+        let check = self.next_block();
+        self.until(WORKSTATION, check, |_| true);
+    }
+
+    /// Runs the remaining blocks, which take a backup and restore it.
+    fn back_up_and_restore(&mut self) {
+        self.run_transcript();
+        self.ok(WORKSTATION, "quicraft put greeting overwritten");
+        self.nodes.drain(..).for_each(|mut node| node.stop());
+        self.run_block(&[WORKSTATION]);
+        self.run_block(&NODES);
+        self.start_block(&NODES);
+        self.until_healthy();
+        self.run_block(&NODES);
+        assert!(self.blocks.is_empty(), "not run: {:?}", self.blocks);
     }
 
     fn until_healthy(&self) {
@@ -60,7 +95,7 @@ impl Deployment {
     }
 
     fn rejoin_third_with_copies(&mut self) {
-        let copy = section("operate.md", "Bootstrap the cluster").block("scp");
+        let copy = section("operate.md", BY_HAND).block("scp");
         self.ok(WORKSTATION, &copy.replace("1 2 3", "3"));
         self.start(3, "quicraft node --rejoin");
         self.until_healthy();
@@ -100,13 +135,27 @@ impl Deployment {
 }
 
 pub(crate) fn the_page_works_as_written() {
-    let mut site = Deployment::bootstrap();
+    let mut site = Deployment::with_steps(fenced(PAGE, BOOTSTRAP));
+    let plan = site.next_block().trim();
+    site.ok(WORKSTATION, &format!("{plan} --etcd-listen 0.0.0.0:2379"));
+    site.run_block(&[WORKSTATION]);
+    site.run_block(&NODES);
+    site.start_block(&NODES);
+    site.run_transcript();
 
-    // Restart a node.
-    site.nodes.pop().unwrap().stop();
-    site.start_block(&[3]);
-    let check = site.next_block();
-    site.until(WORKSTATION, check, |_| true);
+    let files = "--cacert certs/ca.crt --cert certs/client.crt --key certs/client.key";
+    let get = format!("quicraft get greeting --endpoints https://10.0.0.2:2379 {files}");
+    site.until(WORKSTATION, &get, |output| output.ends_with("hello"));
+    let login = site.until(WORKSTATION, "quicraft token client app 2>/dev/null", |_| true);
+    site.ok(4, &format!("{} && quicraft get greeting", login.trim()));
+
+    site.restart_third();
+    site.back_up_and_restore();
+}
+
+pub(crate) fn the_page_works_with_certificates_issued_by_hand() {
+    let mut site = Deployment::bootstrap();
+    site.restart_third();
 
     // Replace a node with a copy of its files.
     drop(site.nodes.pop());
@@ -128,17 +177,8 @@ pub(crate) fn the_page_works_as_written() {
     site.until_healthy();
     assert_eq!(site.ok(WORKSTATION, "quicraft cert show").matches("(364 days left)").count(), 5);
 
-    // Take a backup, and restore it.
-    site.run_transcript();
-    site.ok(WORKSTATION, "quicraft put greeting overwritten");
-    site.nodes.drain(..).for_each(|mut node| node.stop());
-    site.run_block(&[WORKSTATION]);
-    site.run_block(&NODES);
-    site.start_block(&NODES);
-    site.until_healthy();
-    site.run_block(&NODES);
+    site.back_up_and_restore();
     site.ok(WORKSTATION, "quicraft put greeting again --name app");
-    assert!(site.blocks.is_empty(), "not run: {:?}", site.blocks);
 }
 
 pub(crate) fn a_stopped_process_a_dead_machine_and_a_lost_address_are_distinguished() {

@@ -113,6 +113,7 @@ fn root_trials() -> Vec<Trial> {
     use slow_transfers::MemberStore::{Empty, Outdated};
     trials![
         deployment::the_page_works_as_written(),
+        deployment::the_page_works_with_certificates_issued_by_hand(),
         deployment::a_stopped_process_a_dead_machine_and_a_lost_address_are_distinguished(),
         deployment::a_restore_with_the_same_certificates_keeps_revocations(),
         deployment::the_workstations_files_replace_a_node_after_a_removal_and_after_a_rotation(),

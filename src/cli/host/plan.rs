@@ -30,6 +30,19 @@ pub(crate) struct PlanArgs {
     /// Output directory; must be empty or not exist
     #[arg(short, long, value_name = "DIR", default_value = "cluster")]
     output: PathBuf,
+    /// Serve the etcd API on every node at this address, such as 0.0.0.0:2379
+    #[arg(long, value_name = "IP:PORT", value_parser = common_address)]
+    etcd_listen: Option<SocketAddr>,
+}
+
+/// Parses a listen address that is valid on every machine.
+fn common_address(text: &str) -> Result<SocketAddr, String> {
+    let address =
+        SocketAddr::from_str(text).map_err(|_| "expected IP:PORT, such as 0.0.0.0:2379")?;
+    if !address.ip().is_unspecified() && !address.ip().is_loopback() {
+        return Err("all nodes listen on this address: use 0.0.0.0, [::] or loopback".to_owned());
+    }
+    Ok(address)
 }
 
 /// A `NAME=HOST` argument: a node and the address of its machine.
@@ -58,7 +71,7 @@ impl FromStr for NodeHost {
 
 /// Writes the files and prints the output directory. Fails if a name or address is repeated, or if
 /// the directory is not empty. `data` is the data directory on each machine.
-pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs, data: &Path) -> Result {
+pub(crate) fn run(PlanArgs { nodes, output, etcd_listen }: &PlanArgs, data: &Path) -> Result {
     check(nodes, output)?;
     let data = data.to_str().ok_or_else(|| Failure::usage("--data is not valid UTF-8"))?;
     let members: Vec<Member> = (1..)
@@ -70,7 +83,8 @@ pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs, data: &Path) -> Result 
             client_address: with_port(host, CLIENT_PORT),
         })
         .collect();
-    let config = Config::load(None, |_| None, &[], None)?;
+    let flags = Vec::from_iter(etcd_listen.map(|address| ("etcd_listen", address.to_string())));
+    let config = Config::load(None, |_| None, &flags, None)?;
     let ca_dir = output.join("ca");
     let authority = Authority::create(&ca_dir, CLUSTER_NAME)?;
     authority.create_signer()?;
@@ -106,14 +120,11 @@ pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs, data: &Path) -> Result 
     for NodeHost { name, host } in nodes {
         let node_dir = output.join(name);
         eprint_line(format_args!(
-            "Copy {} to {host}, and run `quicraft node --init-or-join` in it.",
+            "Copy {} to {host}, and run `quicraft node --init` once in it.",
             node_dir.display()
         ));
     }
-    eprint_line(
-        "Make sure that a node cannot start without its data volume: to --init-or-join, an \
-         unmounted volume looks like lost data.",
-    );
+    eprint_line("Then start each node with `quicraft node`.");
     eprint_line(format_args!(
         "The nodes do not need {}: move it to a safe place.",
         ca_dir.display()
@@ -155,7 +166,8 @@ mod tests {
 
     fn plan(dir: &Path, nodes: &[&str]) -> Result {
         let nodes = nodes.iter().map(|node| node.parse().unwrap()).collect();
-        run(&PlanArgs { nodes, output: dir.join("plan") }, Path::new("/srv/quicraft"))
+        let etcd_listen = common_address("[::]:2379").ok();
+        run(&PlanArgs { nodes, output: dir.join("plan"), etcd_listen }, Path::new("/srv/quicraft"))
     }
 
     #[test]
@@ -170,6 +182,7 @@ mod tests {
             let config = Config::parse(&node_dir.join("node.toml"), &text).unwrap();
             assert_eq!(config.settings.data, Path::new("/srv/quicraft"));
             assert_eq!(config.settings.peer_listen.to_string(), listen);
+            assert!(text.contains("etcd_listen = \"[::]:2379\"\n"), "{text}");
             assert_eq!(config.settings.members[2].client_address, "[2001:db8::3]:7001");
             Credentials::load(&node_dir.join("certs"), name).unwrap();
             assert_eq!(fs::read_dir(node_dir.join("certs")).unwrap().count(), 6);
@@ -193,6 +206,7 @@ mod tests {
             let error = text.parse::<NodeHost>().unwrap_err();
             assert!(error.contains(why), "{text}: {error}");
         }
+        assert!(common_address("10.0.0.1:2379").unwrap_err().contains("all nodes"));
         let dir = tempfile::tempdir().unwrap();
         for nodes in [["n1=10.0.0.1", "n1=10.0.0.2"], ["n1=10.0.0.1", "n2=10.0.0.1"]] {
             assert!(plan(dir.path(), &nodes).unwrap_err().to_string().contains("twice"));

@@ -22,7 +22,13 @@ fn line(page: &'static str, start: &str) -> &'static str {
     found.unwrap_or_else(|| panic!("no line starts with {start}: {lines:?}"))
 }
 
-/// The simulated machines of the deployment in `docs/operate.md`.
+/// Returns the first transcript of `docs/operate.md` that contains `part`.
+fn transcript(part: &str) -> Vec<&'static str> {
+    let has_part = |block: &Vec<&str>| block.iter().any(|line| line.contains(part));
+    blocks(OPERATE, "console").into_iter().find(has_part).unwrap()
+}
+
+/// The simulated machines of `docs/operate.md`, with certificates that are issued by hand.
 struct Machines {
     dir: tempfile::TempDir,
     ports: Vec<(u16, u16)>,
@@ -33,7 +39,7 @@ impl Machines {
     fn bootstrap(count: usize) -> (Machines, Vec<Process>) {
         let machines = Machines { dir: tempfile::tempdir().unwrap(), ports: free_ports(count) };
         let dir = machines.path();
-        run_transcript(dir, &blocks(OPERATE, "console")[0]);
+        run_transcript(dir, &transcript("cert init"));
         let config = &blocks(OPERATE, "toml")[0];
         let endpoints = &blocks(OPERATE, "toml")[1];
         let lines = [line(OPERATE, "quicraft node --init"), "quicraft node"];
@@ -102,17 +108,17 @@ impl Machines {
 
 #[test]
 fn three_machines_are_set_up_as_documented() {
-    let mut transcripts = blocks(OPERATE, "console");
-    let snapshot = &transcripts.pop().unwrap();
-    transcripts.extend(blocks(MEMBERSHIP, "console"));
-    let [_, first_steps @ .., transfer] = &transcripts[..] else { panic!("{transcripts:?}") };
+    let transcripts = blocks(MEMBERSHIP, "console");
+    let [of_members @ .., transfer] = &transcripts[..] else { panic!("{transcripts:?}") };
+    let first_steps = [transcript("put greeting"), transcript("--name app")];
+    let snapshot = &transcript("snapshot save");
     let files = blocks(OPERATE, "toml");
     let config = &files[0];
     let config_of_n4 = &blocks(MEMBERSHIP, "toml")[0];
 
     let (machines, _nodes) = Machines::bootstrap(4);
     let dir = machines.path();
-    first_steps.iter().for_each(|transcript| run_transcript(dir, transcript));
+    first_steps.iter().chain(of_members).for_each(|transcript| run_transcript(dir, transcript));
 
     run_until(dir, line(MEMBERSHIP, "quicraft cert node"), |_| true);
     let _n4 = machines.start(4, config_of_n4, &[line(MEMBERSHIP, "quicraft node --join")]);

@@ -93,12 +93,13 @@ impl Cluster {
     }
 
     fn bootstrap_with_files(&mut self) {
-        let manual = section("operate.md", "Bootstrap the cluster");
+        let manual = section("operate.md", "Issue the certificates by hand");
+        let init = section("operate.md", "Bootstrap the cluster").block("--init");
         self.admin(&manual.block("cert init"));
         self.site.save(WORKSTATION, "node.toml", &manual.block("[[members]]"));
         self.admin(&manual.block("scp"));
         for machine in 1..=3 {
-            self.site.ok(machine, &manual.block("--init"));
+            self.site.ok(machine, &init);
         }
         (1..=3).for_each(|machine| self.start(machine, "quicraft node"));
     }

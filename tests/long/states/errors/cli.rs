@@ -185,7 +185,8 @@ async fn a_planned_node_starts() {
     let config = format!("segment = \"1MiB\"\nhttp_listen = \"off\"\n{config}");
     fs::write(deployment.node_dir(0).join("node.toml"), config).unwrap();
     deployment.run_on(0, "mv cluster/n1/certs certs");
-    deployment.start_node_with(0, &suggested(&plan, "node --init-or-join"));
+    deployment.run_on(0, &suggested(&plan, "node --init"));
+    deployment.start_node_with(0, "quicraft node");
     deployment.until_logged(0, "became leader").await;
 }
 
