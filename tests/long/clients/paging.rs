@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 
 use harness::{Bootstrap, Cluster, test_native_and_etcd};
-use quicraft::client::{Client, Row, ScanMode, ScanRequest, Sort};
+use quicraft::client::{Client, Row, ScanMode, ScanRequest, Sort, Txn, key};
 
 test_native_and_etcd! {
     a_range_narrows_a_prefix,
@@ -55,9 +55,18 @@ async fn scan(client: &Client, request: &ScanRequest) -> (Vec<Row>, u64, bool) {
     (rows, end.revision, end.more)
 }
 
+/// Writes enough keys that the client asks a node to sort them.
+async fn write_long_range(client: &Client) {
+    for first in (0..4200).step_by(100) {
+        let puts = (first..first + 100).map(|number| key(format!("k/long/{number}")).put("1"));
+        client.transact(&puts.fold(Txn::new(), Txn::then)).await.unwrap();
+    }
+}
+
 async fn a_limit_returns_the_first_rows_of_each_order(mode: Bootstrap) {
     let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
+    write_long_range(&client).await;
     let mut revisions = Vec::new();
     for step in 0..20 {
         let value = (step % 3).to_string();
@@ -73,7 +82,7 @@ async fn a_limit_returns_the_first_rows_of_each_order(mode: Bootstrap) {
             let request =
                 ScanRequest { sort, reverse, mode, revision, ..ScanRequest::prefix("k/") };
             let (all, at, _) = scan(&client, &request).await;
-            for limit in [0, 1, all.len() - 1, all.len()] {
+            for limit in [0, 1, 150, all.len()] {
                 let request = ScanRequest { limit: limit as u64, ..request.clone() };
                 let expected = (all[..limit].to_vec(), at, limit < all.len());
                 assert_eq!(scan(&client, &request).await, expected, "{request:?}");
@@ -88,6 +97,7 @@ async fn a_sorted_scan_returns_more_than_fits_in_one_response(mode: Bootstrap) {
     for number in (0..20).rev() {
         client.put(format!("k/{number:02}"), vec![number; 1 << 20]).await.unwrap();
     }
+    write_long_range(&client).await;
     let request = ScanRequest { sort: Sort::Revision, limit: 19, ..ScanRequest::prefix("k/") };
     let (rows, _, more) = scan(&client, &request).await;
     assert!(more && rows.iter().map(|row| row.value[0]).eq((1..20).rev()));

@@ -1,7 +1,7 @@
 //! Scans in another order than by key.
 //!
-//! A node selects the first rows if they fit in one response. Otherwise the client fetches every row
-//! of the range, and holds at most twice the limit (or [`SORT_BUFFER_ROWS`]) in memory.
+//! The client fetches every row of the range, and holds at most twice the limit (or
+//! [`SORT_BUFFER_ROWS`]) in memory. If the range is long, it first asks a node for the result.
 
 use super::{ScanRequest, ScanStream, Source, broken};
 use crate::batch_size::SORT_BUFFER_ROWS;
@@ -13,51 +13,19 @@ use crate::task::Boxed;
 /// Returns a stream that yields the rows in the requested order.
 pub(super) fn scan(client: &Client, request: ScanRequest) -> Boxed<'_, Result<ScanStream, Error>> {
     Box::pin(async move {
-        let (rows, end) = match sort_at_node(client, &request).await? {
-            Some(sorted) => sorted,
-            None => sort_here(client, request.clone()).await?,
-        };
+        let (rows, end) = sort(client, &request).await?;
         let source = Source::new(client.clone(), request);
         let (rows, revision) = (rows.into(), Some(end.revision));
         Source { rows, revision, end: Some(end), ..source }.into_stream(Ok(())).await
     })
 }
 
-/// Returns `None` if the rows may not fit in one response, or a node could take long to respond.
-async fn sort_at_node(
-    client: &Client,
-    request: &ScanRequest,
-) -> Result<Option<(Vec<Row>, ScanEnd)>, Error> {
-    // Values may have to be read from files.
-    if request.limit > SORT_BUFFER_ROWS.get() as u64 || request.sort == Sort::Value {
-        return Ok(None);
-    }
-    let keys = match request.to.clone() {
-        Some(to) => range(request.from.clone(), to),
-        None => from_key(request.from.clone()),
-    };
-    let mut read = keys.get().limit(request.limit).sort(request.sort).mode(request.mode);
-    read.select.reverse = request.reverse;
-    read.select.revision = request.revision;
-    read.select.filter = request.filter;
-    let txn = Txn::new().then(read);
-
-    let found = client.query_flat(&txn, request.destination()).await?;
-    let Some(StepResult::Rows { rows, more, .. }) = found.results.and_then(|mut it| it.pop())
-    else {
-        return Ok(None);
-    };
-    let revision = request.revision.unwrap_or(found.revision);
-    let end = ScanEnd { rows: rows.len() as u64, revision, more };
-    Ok(Some((rows, end)))
-}
-
-async fn sort_here(client: &Client, request: ScanRequest) -> Result<(Vec<Row>, ScanEnd), Error> {
-    let ScanRequest { limit, reverse, sort, mode, .. } = request;
+async fn sort(client: &Client, request: &ScanRequest) -> Result<(Vec<Row>, ScanEnd), Error> {
+    let ScanRequest { limit, reverse, sort, mode, .. } = *request;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let needs_values = sort == Sort::Value;
     let mode_of_all = if needs_values { ScanMode::Rows } else { mode };
-    let all = ScanRequest { limit: u64::MAX, reverse: false, mode: mode_of_all, ..request };
+    let all = ScanRequest { limit: u64::MAX, reverse: false, mode: mode_of_all, ..request.clone() };
 
     let mut stream = client.start_scan(all).await?;
     let mut rows = Vec::new();
@@ -65,6 +33,10 @@ async fn sort_here(client: &Client, request: ScanRequest) -> Result<(Vec<Row>, S
     while let Some(row) = stream.next().await? {
         rows.push(row);
         count += 1;
+        let is_long = count == SORT_BUFFER_ROWS.get() && limit < count;
+        if is_long && let Some(sorted) = sort_at_node(client, request).await {
+            return Ok(sorted);
+        }
         if rows.len() >= limit.saturating_mul(2).max(SORT_BUFFER_ROWS.get()) {
             sort_and_truncate(&mut rows, sort, reverse, limit);
         }
@@ -78,6 +50,24 @@ async fn sort_here(client: &Client, request: ScanRequest) -> Result<(Vec<Row>, S
         stream.end.ok_or_else(|| broken("the response has no end marker"))?;
     let end = ScanEnd { rows: rows.len() as u64, revision, more: count > rows.len() };
     Ok((rows, end))
+}
+
+/// Returns `None` unless the rows arrive in one response, and within one timeout.
+async fn sort_at_node(client: &Client, request: &ScanRequest) -> Option<(Vec<Row>, ScanEnd)> {
+    let keys = match request.to.clone() {
+        Some(to) => range(request.from.clone(), to),
+        None => from_key(request.from.clone()),
+    };
+    let mut read = keys.get().limit(request.limit).sort(request.sort).mode(request.mode);
+    read.select.reverse = request.reverse;
+    read.select.revision = request.revision;
+    read.select.filter = request.filter;
+
+    let found = client.query_flat(&Txn::new().then(read), request.destination()).await.ok()?;
+    let StepResult::Rows { rows, more, .. } = found.results?.pop()? else { return None };
+    let revision = request.revision.unwrap_or(found.revision);
+    let end = ScanEnd { rows: rows.len() as u64, revision, more };
+    Some((rows, end))
 }
 
 /// Sorts the rows, breaking ties by key, and truncates them to `limit`.
