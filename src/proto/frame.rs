@@ -267,6 +267,7 @@ impl FrameDecoder {
         if frame_bytes < LONG_FRAME_BYTES {
             if self.buffer.capacity() < buffered + next.len() {
                 self.buffer.reserve(arrived_bytes);
+                self.pinned_bytes = self.pinned_bytes.max(buffered + arrived_bytes);
             }
             return next.len();
         }
@@ -387,6 +388,15 @@ mod tests {
         assert!(decoder.buffer.capacity() < 100);
         decoder.push(b"ey");
         assert_eq!(decoder.next_frame().unwrap().unwrap().body, "key");
+    }
+
+    #[test]
+    fn a_burst_of_short_frames_leaves_no_buffer() {
+        let mut decoder = FrameDecoder::new(64);
+        let mut chunks = vec![Bytes::copy_from_slice(&encode_header(FrameKind::Get, 1, 0)); 10_000];
+        decoder.decode(&mut chunks, &mut Vec::new()).unwrap();
+        decoder.compact();
+        assert!(!decoder.buffer.try_reclaim(COMPACT_BYTES));
     }
 
     #[test]
