@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use quinn::udp::Transmit;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, UdpPoller};
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::tunnel::Tunnel;
@@ -33,10 +33,10 @@ tokio::task_local! {
 /// Where a task has sent its last datagrams, and what it waits for.
 enum State {
     Udp,
-    AwaitsPermit(Boxed<'static, OwnedMutexGuard<()>>),
+    AwaitsPermit(Boxed<'static, OwnedSemaphorePermit>),
     /// No other connection sends over UDP until this one has.
     HasPermit {
-        _permit: OwnedMutexGuard<()>,
+        _permit: OwnedSemaphorePermit,
     },
     Tunnel,
     AwaitsTunnel(Boxed<'static, ()>),
@@ -96,7 +96,25 @@ pub(super) fn uses_tunnel() -> bool {
 }
 
 /// The queue of the connections that wait for one UDP socket, in arrival order.
-pub(super) type SendQueue = Arc<Mutex<()>>;
+#[derive(Clone, Debug)]
+pub(super) struct SendQueue(Arc<Semaphore>);
+
+impl Default for SendQueue {
+    fn default() -> SendQueue {
+        SendQueue(Arc::new(Semaphore::new(1)))
+    }
+}
+
+impl SendQueue {
+    /// Only reads, so that connections on several threads do not mistake each other for waiters.
+    fn is_in_use(&self) -> bool {
+        self.0.available_permits() == 0
+    }
+
+    async fn acquire(self) -> OwnedSemaphorePermit {
+        self.0.acquire_owned().await.expect("the semaphore is never closed")
+    }
+}
 
 /// Lets one connection wait until it may send.
 #[derive(Debug)]
@@ -128,11 +146,11 @@ impl Poller {
                     return Poll::Ready(Ok(()));
                 }
                 (State::Udp, Some((udp, queue))) => {
-                    let is_anyone_waiting = queue.try_lock().is_err();
+                    let is_anyone_waiting = queue.is_in_use();
                     if !is_anyone_waiting && udp.as_mut().poll_writable(context)?.is_ready() {
                         return Poll::Ready(Ok(()));
                     }
-                    State::AwaitsPermit(Box::pin(Arc::clone(queue).lock_owned()))
+                    State::AwaitsPermit(Box::pin(queue.clone().acquire()))
                 }
                 (State::AwaitsPermit(permit), _) => {
                     State::HasPermit { _permit: ready!(permit.as_mut().poll(context)) }
