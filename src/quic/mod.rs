@@ -35,6 +35,8 @@ mod ids;
 mod meter;
 pub(crate) mod network;
 mod partial_frames;
+#[cfg(feature = "server")]
+mod pause;
 mod race;
 mod rate_limit;
 mod reader;
@@ -96,6 +98,7 @@ pub(crate) use self::{
     descriptors::{Descriptor, DescriptorBudget},
     endpoint::{handshake, unreachable_on},
     etcd_peers::{EtcdPeers, Purpose},
+    pause::Pause,
 };
 use crate::pki::Problem;
 use crate::proto::address::explain_bind;

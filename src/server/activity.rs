@@ -15,6 +15,7 @@ use crate::health::is_stalled;
 use crate::lock::Mutex;
 use crate::metrics::Counter;
 use crate::node::run::clock_ns;
+use crate::quic::Pause;
 use crate::raft::Index;
 use crate::unix_time::unix_ms;
 
@@ -236,18 +237,14 @@ impl Activity {
         self.phase() == Phase::Running && is_stalled(Some(self.stall_time().as_millis() as u64))
     }
 
-    /// Waits for the next turn if it is overdue. A native client leaves a node that is silent, so
-    /// the API threads must not respond to it in the meantime.
-    pub async fn wait_for_overdue_turn(&self) {
-        let last_ms = self.last_turn_ms.load(Ordering::Relaxed);
-        if clock_ms().saturating_sub(last_ms) < TURN_OVERDUE_MS {
-            return;
-        }
-        while matches!(self.phase(), Phase::Replaying | Phase::Running | Phase::Stopping)
-            && self.last_turn_ms.load(Ordering::Relaxed) == last_ms
-        {
-            tokio::time::sleep(OVERDUE_POLL_INTERVAL).await;
-        }
+    /// A pause that lasts while the event loop has missed its turns.
+    pub(crate) fn pause_while_overdue(self: &Arc<Self>) -> Pause {
+        let activity = Arc::clone(self);
+        Pause::new(move || {
+            let last_ms = activity.last_turn_ms.load(Ordering::Relaxed);
+            clock_ms().saturating_sub(last_ms) >= TURN_OVERDUE_MS
+                && matches!(activity.phase(), Phase::Replaying | Phase::Running | Phase::Stopping)
+        })
     }
 
     /// Gives an event loop that seems hung the time for a turn, because after a pause of the whole
@@ -328,7 +325,6 @@ const RESUME_TIMEOUT_MS: u64 = 750;
 const RESUME_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// More than twice the longest sleep of an idle event loop.
 const TURN_OVERDUE_MS: u64 = 400;
-const OVERDUE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const ESTIMATE_AFTER: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

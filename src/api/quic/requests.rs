@@ -48,7 +48,6 @@ pub(super) async fn serve(
             read = reader.read_batch(&mut frames) => read,
             () = stream.reader_wakeup.notified() => continue,
         };
-        stream.service.activity.wait_for_overdue_turn().await;
         let slow = &stream.service.monitoring.slow_clients;
         let client = &stream.caller.identity;
         slow.waited(client, Awaited::Request, reader.take_waited());

@@ -34,6 +34,8 @@ pub(crate) use self::monitor::PathMonitor;
 pub(crate) use self::routes::Routes;
 use super::backpressure::{self, Poller, SendQueue};
 use super::network::Network;
+#[cfg(feature = "server")]
+use super::pause::Pause;
 use super::tunnel::ReceiveQueue;
 use crate::lock::Mutex;
 
@@ -47,6 +49,8 @@ pub(super) struct FallbackSocket {
     send_queue: SendQueue,
     received: Mutex<ReceiveQueue>,
     routes: Arc<Routes>,
+    #[cfg(feature = "server")]
+    pause: std::sync::OnceLock<Pause>,
     #[cfg(feature = "server")]
     port: Arc<TcpPort>,
 }
@@ -66,6 +70,8 @@ impl FallbackSocket {
             received: Mutex::new(received),
             udp,
             send_queue: SendQueue::default(),
+            #[cfg(feature = "server")]
+            pause: Default::default(),
         });
         let mut sockets = SOCKETS.lock();
         sockets.retain(|(_, socket)| socket.strong_count() > 0);
@@ -93,6 +99,14 @@ pub(crate) fn listen_tcp(endpoint: &Endpoint) -> Option<Arc<TcpPort>> {
     Some(port)
 }
 
+/// Makes an endpoint that this module has opened receive nothing during a pause.
+#[cfg(feature = "server")]
+pub(crate) fn set_pause(endpoint: &Endpoint, pause: Pause) {
+    if let Some(socket) = FallbackSocket::of(endpoint) {
+        socket.pause.get_or_init(|| pause);
+    }
+}
+
 /// Whether a connection of this endpoint currently uses TCP.
 #[cfg(feature = "server")]
 pub(crate) fn uses_tcp(endpoint: &Endpoint, connection: &quinn::Connection) -> bool {
@@ -105,7 +119,7 @@ pub(crate) fn uses_tcp(endpoint: &Endpoint, connection: &quinn::Connection) -> b
 
 impl AsyncUdpSocket for FallbackSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Poller::with_udp(Arc::clone(&self.udp).create_io_poller(), Arc::clone(&self.send_queue))
+        Poller::with_udp(Arc::clone(&self.udp).create_io_poller(), self.send_queue.clone())
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -132,6 +146,10 @@ impl AsyncUdpSocket for FallbackSocket {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
+        #[cfg(feature = "server")]
+        if let Some(pause) = self.pause.get() {
+            std::task::ready!(pause.poll_resumed(context));
+        }
         // TCP gets half of the buffers, so that neither path can starve the other.
         let half = buffers.len().div_ceil(2);
         let over_tcp = self.received.lock().fill(context, &mut buffers[..half], metas);

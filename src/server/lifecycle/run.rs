@@ -42,7 +42,9 @@ use crate::server::peers::lost_values::ValueRepair;
 use crate::server::peers::{accept, addresses, intake, predecessors, reports};
 use crate::server::service::{audit, dictionaries, earlier_keys, outage, seen_writer, urls};
 use crate::server::settings::setup::{load_options, move_wal, open_options, own_member};
-use crate::server::{Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings};
+use crate::server::{
+    Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings, ThreadLayout,
+};
 use crate::store::{self, snapshot};
 use crate::task::{self, Boxed, Workers};
 use crate::wal::{self, Writer};
@@ -73,9 +75,7 @@ pub async fn run(
     let snapshot_dir = node::snapshots_dir(&options.disk, &settings.data);
     // Bind the ports first, so that a port conflict is detected before a lengthy recovery.
     let gates = Gates::new(settings.memory);
-    let clients = Workers::start("api", settings.threads.clients()).map_err(Error::Threads)?;
-    let runtimes = PortRuntimes { client: clients.handle(), peer: peers };
-    let ports = Ports::bind(settings, &credentials, &gates, runtimes)?;
+    let (ports, clients) = bind_ports(settings, &credentials, &gates, peers, overview)?;
     let started = Instant::now();
     let mut opening = match node::open(options) {
         Err(error @ node::Error::RepairNeedsSpace(_)) => {
@@ -135,6 +135,23 @@ pub async fn run(
     drop(background);
     close(&service, ports, overview).await;
     finish(result, &service.disk, settings)
+}
+
+/// Binds the QUIC ports. Also returns the threads that serve the clients.
+fn bind_ports(
+    settings: &Settings,
+    credentials: &Credentials,
+    gates: &Gates,
+    peers: &Handle,
+    overview: &Overview,
+) -> Result<(Ports, Workers), Error> {
+    let clients = Workers::start("api", settings.threads.clients()).map_err(Error::Threads)?;
+    let runtimes = PortRuntimes { client: clients.handle(), peer: peers };
+    let ports = Ports::bind(settings, credentials, gates, runtimes)?;
+    if settings.threads != ThreadLayout::MINIMAL {
+        ports.follow_event_loop(overview.activity());
+    }
+    Ok((ports, clients))
 }
 
 /// Decides what follows a run.

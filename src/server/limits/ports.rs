@@ -13,6 +13,7 @@ use super::handshakes::Handshakes;
 use crate::pki::Credentials;
 use crate::proto::closing::Closing;
 use crate::quic::{self, EtcdPeers, PortKind};
+use crate::server::activity::Activity;
 use crate::server::settings::setup::etcd_peers;
 use crate::server::{Error, MemoryBudget, Settings};
 
@@ -61,6 +62,13 @@ impl Ports {
         };
         gates.peer.listen_tcp(&peer);
         Ok(Ports { client, peer, etcd_peers })
+    }
+
+    /// Makes both ports silent while the event loop hangs, as they are if its thread serves them.
+    pub(crate) fn follow_event_loop(&self, activity: &Arc<Activity>) {
+        for endpoint in self.client.iter().chain([&self.peer]) {
+            quic::fallback::set_pause(endpoint, activity.pause_while_overdue());
+        }
     }
 
     /// The endpoints that use the node's credentials.

@@ -11,8 +11,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::caller::Caller;
 use super::retry::retry_until;
@@ -131,10 +132,14 @@ impl Service {
         caller: &Caller,
         revision: Revision,
     ) -> Result<ReadView, Refusal> {
-        match self.local_view() {
-            Ok(view) if view.at >= revision => Ok(view),
+        if let Some(view) = self.local_view().ok().filter(|view| view.at >= revision) {
+            return Ok(view);
+        }
+        // The response to a forwarded write can overtake its commit notice on another thread.
+        match timeout(NOTICE_TIMEOUT, self.wait_for_revision(revision)).await {
+            Ok(view) => Ok(view),
             // This node has not applied `revision` yet, so wait for a linearizable read.
-            Ok(_) | Err(_) => self.read(caller, &[], Consistency::Linearizable).await,
+            Err(_) => self.read(caller, &[], Consistency::Linearizable).await,
         }
     }
 
@@ -202,3 +207,6 @@ impl Service {
         self.mode == Mode::EtcdFlags && self.membership.admission.borrow().is_proposal(at)
     }
 }
+
+/// How long a read waits for a revision before it asks the leader.
+const NOTICE_TIMEOUT: Duration = Duration::from_millis(2);

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 test_native_and_etcd! {
     clients_and_peers_leave_a_leader_whose_event_loop_hangs,
     a_watch_leaves_a_follower_whose_event_loop_hangs,
+    status_reports_a_node_whose_event_loop_hangs_as_down,
     only_several_api_threads_give_the_peers_their_own,
 }
 
@@ -47,6 +48,13 @@ async fn a_watch_leaves_a_follower_whose_event_loop_hangs(mode: Bootstrap) {
     let revision = writer.put("key", "value").await.unwrap();
     let change = timeout(WAIT_TIMEOUT, changes.next()).await.unwrap().unwrap();
     assert_eq!(change.revision, revision);
+}
+
+async fn status_reports_a_node_whose_event_loop_hangs_as_down(mode: Bootstrap) {
+    let mut cluster = start(mode).await;
+    let follower = (cluster.leader().await + 1) % 3;
+    let _suspended = SuspendedThread::new(cluster.pid(follower), EVENT_LOOP);
+    cluster.until_finding("voter_down").await;
 }
 
 async fn only_several_api_threads_give_the_peers_their_own(mode: Bootstrap) {

@@ -64,8 +64,9 @@ impl Upgrade {
         let _close =
             scopeguard::guard(connection.clone(), |it| it.close(Closing::Done.into(), b""));
         shared.native.serve(connection.clone(), Arc::clone(&self.caller));
+        let pause = shared.service.activity.pause_while_overdue();
         tokio::select! {
-            () = upgraded.run(connection) => Ok(()),
+            () = pause.apply_to(upgraded.run(connection)) => Ok(()),
             () = shared.service.logged_out(&self.caller) => Ok(()),
         }
     }
