@@ -21,6 +21,13 @@ pub(super) fn configure(budget: MemoryBudget) {
         // By default, whole pages are kept for a multiple of the delay.
         mi_option_set_default(mi_option_arena_purge_mult, 1);
     }
+    // The C libraries use glibc's allocator, which would reserve 64 MiB of address space for each
+    // thread.
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the function takes no pointers, and locks the allocator.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, GLIBC_ARENAS_MAX);
+    }
 }
 
 /// Starts a thread that returns the pages whose delay has expired, until the process exits.
@@ -48,6 +55,8 @@ const BYTES_PER_MS: u64 = 16 << 20;
 /// The default of mimalloc.
 const PURGE_DELAY_MS_MAX: u64 = 1000;
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+#[cfg(target_env = "gnu")]
+const GLIBC_ARENAS_MAX: libc::c_int = 4;
 
 #[cfg(test)]
 mod tests {
