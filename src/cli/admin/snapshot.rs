@@ -202,6 +202,12 @@ fn save(path: &Path, overwrite: bool, skip_unreadable: bool, flags: &ClientFlags
         }
         match download(client, &mut staged, skip_unreadable).await {
             Err(Failure::Client(Error::NoSpace)) => Err(snapshot_failed(client)),
+            // The members may have lost their files, or noticed that, only in the meantime.
+            Err(Failure::Client(Error::Timeout { .. }))
+                if leader.is_some() && in_memory::download(client, &mut staged).await? =>
+            {
+                Ok((cluster, SnapshotKind::InMemory))
+            }
             Err(failure) => Err(health::explain(failure, client, health::CommandKind::Read).await),
             done => Ok((cluster, done?)),
         }
