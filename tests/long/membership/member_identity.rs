@@ -312,6 +312,8 @@ async fn a_removed_node_is_fenced_on_both_ports_until_it_is_added_again(bootstra
         members.iter().any(|m| m["name"] == "n4" && m["kind"] == "voter").then_some(())
     })
     .await;
+    let signer_key = cluster.certs_of("n4").join("signer.ca.key");
+    let has_signer_key = fs::copy(&signer_key, cluster.path("signer-copy")).is_ok();
     // Open a connection to the client port with n4's certificate.
     let credentials = Credentials::load(&cluster.certs_of("n4"), "n4").unwrap();
     let dial_client = async || {
@@ -330,6 +332,10 @@ async fn a_removed_node_is_fenced_on_both_ports_until_it_is_added_again(bootstra
     if let Ok(connection) = dial_client().await {
         let closed = tokio::time::timeout(WAIT_TIMEOUT, connection.closed()).await;
         assert!(closed.expect("a new connection should be closed").to_string().contains("removed"));
+    }
+    // The node has deleted this key, without which it would need a join token.
+    if has_signer_key {
+        fs::copy(cluster.path("signer-copy"), &signer_key).unwrap();
     }
     // A removed name cannot join again on its own, with either `--join` or `--rejoin`.
     fs::remove_dir_all(cluster.path("data/n4")).unwrap();

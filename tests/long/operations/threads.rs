@@ -41,7 +41,10 @@ async fn a_watch_leaves_a_follower_whose_event_loop_hangs(mode: Bootstrap) {
     let mut cluster = start(mode).await;
     let follower = (cluster.leader().await + 1) % 3;
     let writer = cluster.client().await;
-    let watcher = cluster.client_for(vec![cluster.endpoint(follower)], WAIT_TIMEOUT).await;
+    // A client of the etcd port discovers no other members.
+    let known = if mode == Bootstrap::EtcdFlags { 3 } else { 1 };
+    let endpoints = (0..known).map(|offset| cluster.endpoint((follower + offset) % 3)).collect();
+    let watcher = cluster.client_for(endpoints, WAIT_TIMEOUT).await;
     let mut changes = watcher.watch(key("key")).local(None).start().await.unwrap();
 
     let _suspended = SuspendedThread::new(cluster.pid(follower), EVENT_LOOP);

@@ -84,7 +84,7 @@ async fn the_advice_of_client_commands_works() {
     deployment.until_succeeds(0, "quicraft put old/key value").await;
     let prune = "quicraft apply empty --prefix old/ --prune --yes";
     let delete = until_suggested(&deployment, 0, prune, "del --prefix").await;
-    deployment.until_succeeds(0, &delete.replace("PREFIX", "old/")).await;
+    deployment.until_succeeds(0, &(delete.replace("PREFIX", "old/") + " --yes")).await;
 
     let put = "quicraft put key value --name writer";
     deployment.until_succeeds(0, put).await;
