@@ -2,8 +2,8 @@
 //! `benches/with-mtu 1500 cargo bench --bench quic_floor`.
 //!
 //! One thread sends a stream to another with plain quinn and the cipher of a node, and the receiver
-//! discards it. The benchmark prints the CPU time of each thread per byte. On loopback, the sender's
-//! time includes the kernel's delivery to the receiving socket.
+//! discards it. The benchmark prints the CPU time of each thread per byte. On loopback, the
+//! sender's time includes the kernel's delivery to the receiving socket.
 
 #![allow(clippy::unwrap_used, reason = "a benchmark panics on failure")]
 

@@ -424,7 +424,7 @@ mod tests {
             for body in &bodies {
                 encode_frame(&mut stream, FrameKind::Write, 1, |it| it.extend_from_slice(body));
             }
-            let mut chunks: Vec<_> = stream.chunks(chunk_bytes).map(Bytes::copy_from_slice).collect();
+            let mut chunks = Vec::from_iter(stream.chunks(chunk_bytes).map(Bytes::copy_from_slice));
 
             let (mut decoder, mut frames) = (FrameDecoder::new(1 << 20), Vec::new());
             for read in chunks.chunks_mut(read_chunks) {

@@ -85,6 +85,17 @@ async fn serve(
     if joins_late {
         task::spawn(bootstrap::watch_bootstrap(settings.clone(), Arc::clone(&overview)));
     }
+    run_server(settings, &overview, &frontends, joins_late, shutdown).await
+}
+
+/// Runs the server, and starts it again after each repair.
+async fn run_server(
+    settings: &Settings,
+    overview: &Overview,
+    frontends: &api::Frontends,
+    joins_late: bool,
+    mut shutdown: impl Future<Output = ()> + Unpin,
+) -> Result {
     let rejoin = join::rejoin_callback(settings);
     let peers = Workers::start("peer", settings.threads.peers()).map_err(server::Error::Threads)?;
     let mut restarts = 0;
@@ -93,15 +104,9 @@ async fn serve(
         let mut open = None;
         let open_frontends =
             |service, endpoint, keyring| open = Some(frontends.open(service, endpoint, keyring));
-        let ended = server::run(
-            settings,
-            &overview,
-            peers.handle(),
-            open_frontends,
-            &mut shutdown,
-            &rejoin,
-        )
-        .await;
+        let ended =
+            server::run(settings, overview, peers.handle(), open_frontends, &mut shutdown, &rejoin)
+                .await;
         drop(open);
         // Do not restart for a repair during a shutdown: the next start repairs the data.
         let is_stopping = overview.activity().phase() == Phase::Stopping;
