@@ -147,6 +147,7 @@ pub(crate) fn the_page_works_as_written() {
     let get = format!("quicraft get greeting --endpoints https://10.0.0.2:2379 {files}");
     site.until(WORKSTATION, &get, |output| output.ends_with("hello"));
     let login = site.until(WORKSTATION, "quicraft token client app 2>/dev/null", |_| true);
+    site.ok(WORKSTATION, "ssh 10.0.0.4 mkdir quicraft");
     site.ok(4, &format!("{} && quicraft get greeting", login.trim()));
 
     site.restart_third();
@@ -163,7 +164,7 @@ pub(crate) fn the_page_works_with_certificates_issued_by_hand() {
     site.fails(3, "quicraft node --rejoin", "copy ca.crt");
     fs::remove_dir_all(site.dir(3)).unwrap();
     site.rejoin_third_with_copies();
-    assert!(site.nodes[2].process.log().contains("n3.key stays valid"));
+    assert!(site.nodes[2].process.log().contains("If the current key was on a lost disk"));
     assert!(!site.nodes[2].process.log().contains("connected to n3"));
 
     // Renew the certificates, 29 days before they expire.

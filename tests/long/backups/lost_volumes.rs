@@ -5,6 +5,7 @@
 use std::fs;
 
 use harness::backups::printed;
+use harness::states::suggestions::{commands_in, form};
 use harness::{Cluster, until};
 
 const REFUSAL: &str = "refusing to bootstrap an empty cluster";
@@ -80,6 +81,8 @@ async fn one_member_that_has_lost_its_volume_joins_again_but_all_members_do_not_
     fs::remove_dir_all(cluster.path("data/n3")).unwrap();
     cluster.spawn_with(2, &flags);
     until_logged(&cluster, 2, REFUSAL).await;
+    // The node follows its own advice once the other members have started.
+    assert!(commands_in(&cluster.log(2)).any(|command| form(command) == "node --init-or-join"));
     (0..2).for_each(|node| cluster.spawn_with(node, &flags));
     let is_ready = |cluster: &Cluster| {
         cluster.cli(&["health", "--endpoints", &cluster.endpoint(2)]).status.success()

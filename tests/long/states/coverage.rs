@@ -28,6 +28,7 @@ fn every_finding_with_a_command_is_expected_in_some_state() {
 fn every_command_in_an_error_is_run_by_a_test() {
     let mut tests = files(Path::new("tests/long/states/errors"), "rs");
     tests.push("tests/long/states/errors.rs".into());
+    tests.push("tests/long/backups/lost_volumes.rs".into());
     let tested: Vec<String> = tests.iter().flat_map(|path| literals(path)).collect();
     let mut found = 0;
     let mut untested = BTreeSet::new();
