@@ -40,9 +40,6 @@ use crate::disk::install_sigxfsz_handler;
 #[derive(Debug, Parser)]
 #[command(name = "quicraft", version = env!("QUICRAFT_VERSION"), about)]
 #[command(arg_required_else_help = true)]
-#[command(
-    after_help = "Flags such as --context, --certs and -o can go before or after the command."
-)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -300,7 +297,8 @@ pub fn definition() -> clap::Command {
             None => command,
         }
     });
-    console::overview::add_to(console::examples::add_to(definition))
+    let definition = console::flag_help::add_to(console::examples::add_to(definition), &flags);
+    console::overview::add_to(definition)
 }
 
 /// Moves connection and output flags that precede the command to after it, where clap expects them:

@@ -9,6 +9,7 @@ mod etcd_flags;
 pub(super) mod examples;
 mod explicit;
 pub(super) mod failure;
+pub(super) mod flag_help;
 pub(super) mod flags;
 mod leased;
 pub(super) mod man;
