@@ -66,6 +66,10 @@ pub const COMMAND_SLICE_KEYS: BatchSize = BatchSize::items(8192);
 pub const LIST_PAGE_KEYS: BatchSize = BatchSize::items(4096);
 /// The fewest rows that the client library buffers before it sorts them and applies a limit.
 pub const SORT_BUFFER_ROWS: BatchSize = BatchSize::items(4096);
+/// The most keys in a transaction of `import`: the default `txn_max`.
+pub const IMPORT_BATCH_KEYS: BatchSize = BatchSize::items(128);
+/// The largest size of such a transaction, which even a slow link delivers in time.
+pub const IMPORT_BATCH_BYTES: BatchSize = BatchSize::bytes(16 << 10);
 /// The most keys in a transaction of `undelete`: the default `txn_max`.
 pub const UNDELETE_PAGE_KEYS: BatchSize = BatchSize::items(128);
 /// The size at which such a transaction is complete. Its last key and value may exceed it.

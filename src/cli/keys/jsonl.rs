@@ -9,25 +9,26 @@
 //! reports it; all earlier lines have been written.
 
 mod line;
+mod writes;
 
-use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{IsTerminal, Seek, SeekFrom};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::{fs, io};
 
 use clap::Args;
+use futures_util::FutureExt;
 use serde::Serialize;
 use serde_json::json;
-use tokio::task::JoinSet;
 
 pub(super) use self::line::{Line, parse};
+use self::writes::{Progress, Totals, Writes, stopped};
 use super::export_dir::{DirectoryArgs, DirectoryExport};
 use super::scan::unless_zero;
 use super::tree::check_prefix;
-use super::window::Window;
 use crate::cli::console::{
     ClientFlags, Failure, JsonBytes, Leased, Output, Result, Signals, Target, eprint_line, keys,
     source, write_rows,
@@ -35,11 +36,6 @@ use crate::cli::console::{
 use crate::client::{Client, Error, Row, ScanRequest};
 use crate::config::REVISION;
 use crate::proto::limits::limited_bytes;
-
-/// Maximum number of recent keys that an import remembers to keep writes to one key in order.
-const KEYS_MAX: usize = 64 * WRITES_MAX;
-/// Maximum number of in-flight writes during an import.
-const WRITES_MAX: usize = 256;
 
 /// Arguments of `quicraft export`.
 #[derive(Clone, Debug, Args)]
@@ -192,25 +188,25 @@ pub(crate) async fn import(
             None => std::future::pending().await,
         }
     };
-    let file = args.file.clone();
-    let mut writes = PendingWrites::new(client, args.if_absent);
+    let mut writes = Writes::new(client, &args.file, args.if_absent);
     tokio::select! {
         biased;
         () = interrupted => {}
-        result = import_lines(args, &mut writes, flags, output) => return result,
+        result = import_lines(&args, &mut writes, client, flags, output) => return result,
     }
-    Err(writes.interrupt(&file).await)
+    Err(writes.interrupt().await)
 }
 
 async fn import_lines(
-    args: ImportArgs,
-    writes: &mut PendingWrites<'_>,
+    args: &ImportArgs,
+    writes: &mut Writes<'_>,
+    client: &Client,
     flags: &ClientFlags,
     output: &Output,
 ) -> Result {
     let unreadable = Failure::io("read", &args.file);
     let mut file = open_input(&args.file, output)?;
-    let limit = writes.client.value_bytes_max();
+    let limit = client.value_bytes_max();
     let rows_of = |file| Rows::start(file, &args.file, args.leased, limit);
     let is_regular = file.metadata().map_err(&unreadable)?.is_file();
     if is_regular || args.dry_run {
@@ -227,35 +223,24 @@ async fn import_lines(
 
     let mut rows = rows_of(file)?;
     let mut invalid = None;
-    while writes.failed.is_none() {
-        match rows.next().await {
+    while !writes.has_failed() {
+        match rows.next_or_flush(writes).await {
             Ok(Some(Line { key, value, .. })) => writes.put(rows.number, key, value).await,
             ended => {
-                invalid = ended.err();
+                invalid = ended.err().map(|cause| (rows.number, cause));
                 break;
             }
         }
     }
-    writes.drain(0).await;
-    // Ctrl-C also stops the writer of a pipe, which must not look like the end of the input.
-    tokio::task::yield_now().await;
+    let finished = writes.finish(invalid).await;
     rows.leased.report();
 
-    // Report a failed write rather than an invalid input line, because the write's line came first.
-    let (done, existing) = (writes.done, writes.existing);
-    if let Some((first, error)) = writes.failed.take() {
-        let location = location(&args.file, first.line);
-        return Err(stopped(location, error.into(), first.before, done - first.before));
-    }
-    if let Some(cause) = invalid {
-        return Err(stopped(location(&args.file, rows.number), cause, done, 0));
-    }
+    let Totals { written, existing } = finished?;
     if existing > 0 {
         eprint_line(format_args!("skipped {} with a current value", keys(existing)));
     }
-    let written = done - existing;
     let json = || json!({"keys": written, "left_out": rows.leased.skipped, "skipped": existing});
-    let in_cluster = flags.in_cluster(writes.client, output).await;
+    let in_cluster = flags.in_cluster(client, output).await;
     output.line(|| format!("{} written{in_cluster}", keys(written)), json)
 }
 
@@ -302,6 +287,16 @@ impl<'a> Rows<'a> {
         }
     }
 
+    /// Like [`Rows::next`], but sends the queued writes before it waits for more input.
+    async fn next_or_flush(&mut self, writes: &mut Writes<'_>) -> Result<Option<Line>> {
+        let mut next = pin!(self.next());
+        if let Some(row) = next.as_mut().now_or_never() {
+            return row;
+        }
+        writes.flush().await;
+        next.await
+    }
+
     /// Reads all rows, and returns their number.
     async fn validate(&mut self) -> Result<u64> {
         let mut count = 0;
@@ -309,182 +304,10 @@ impl<'a> Rows<'a> {
             match self.next().await {
                 Ok(Some(_)) => count += 1,
                 Ok(None) => return Ok(count),
-                Err(cause) => return Err(stopped(location(self.path, self.number), cause, 0, 0)),
-            }
-        }
-    }
-}
-
-fn location(file: &Path, line: u64) -> String {
-    format!("{} line {line}", file.display())
-}
-
-/// Builds the failure of an import, given the number of lines written before and after `location`.
-fn stopped(location: String, cause: Failure, before: u64, after: u64) -> Failure {
-    let written = match (before, after) {
-        (0, 0) => "no other lines were imported".to_owned(),
-        (before, 0) => format!("all earlier lines were imported ({before})"),
-        (before, after) => {
-            format!("all earlier lines were imported ({before}), and {after} of the later lines")
-        }
-    };
-    let failure = Failure::At { location, cause: Box::new(cause), rest: written };
-    match before + after {
-        0 => failure,
-        _ if failure.is_out_of_space() => Failure::PartialNoSpace(failure.to_string()),
-        _ => Failure::Partial(failure.to_string()),
-    }
-}
-
-/// The in-flight writes of an import. No two of them are for the same key.
-struct PendingWrites<'a> {
-    client: &'a Client,
-    if_absent: bool,
-    running: JoinSet<(PendingWrite, Result<(), Error>)>,
-    /// Total size of the keys and values in flight.
-    bytes: usize,
-    window: Window,
-    keys: HashSet<Vec<u8>>,
-    /// The line of each write that is in flight or has failed, by the number of earlier writes.
-    unacknowledged: BTreeMap<u64, u64>,
-    /// The line of the last write that was started.
-    last_line: u64,
-    started: u64,
-    done: u64,
-    /// The part of `done` that was skipped because of `if_absent`.
-    existing: u64,
-    /// The failed write with the lowest line number so far, and its error.
-    failed: Option<(PendingWrite, Error)>,
-}
-
-/// An in-flight write: its line number, the number of writes started before it, and its size.
-#[derive(Clone, Copy)]
-struct PendingWrite {
-    line: u64,
-    before: u64,
-    bytes: usize,
-}
-
-impl PendingWrites<'_> {
-    fn new(client: &Client, if_absent: bool) -> PendingWrites<'_> {
-        let running = JoinSet::new();
-        let keys = HashSet::new();
-        PendingWrites {
-            client,
-            if_absent,
-            running,
-            bytes: 0,
-            window: Window::new(client.timeout()),
-            keys,
-            unacknowledged: BTreeMap::new(),
-            last_line: 0,
-            started: 0,
-            done: 0,
-            existing: 0,
-            failed: None,
-        }
-    }
-
-    /// Starts the write for one line, after any earlier write to the same key has completed.
-    async fn put(&mut self, line: u64, key: Vec<u8>, value: Vec<u8>) {
-        if self.keys.contains(&key) || self.keys.len() >= KEYS_MAX {
-            self.drain(0).await;
-        }
-        self.drain(WRITES_MAX - 1).await;
-        let bytes = Window::size_of(&key, &value);
-        // Wait until the write fits in the window. A larger write is sent on its own.
-        while self.bytes + bytes > self.window.bytes() && !self.running.is_empty() {
-            self.drain(self.running.len() - 1).await;
-        }
-        if self.failed.is_some() {
-            return;
-        }
-        self.keys.insert(key.clone());
-        let pending = PendingWrite { line, before: self.started, bytes };
-        self.unacknowledged.insert(pending.before, line);
-        self.last_line = line;
-        self.started += 1;
-        self.bytes += bytes;
-        let (client, if_absent) = (self.client.clone(), self.if_absent);
-        self.running.spawn(async move {
-            if if_absent {
-                (pending, client.write(key).if_absent().put(value).await.map(drop))
-            } else {
-                (pending, client.put(key, value).await.map(drop))
-            }
-        });
-    }
-
-    /// Reports the progress, without waiting for the writes in flight.
-    async fn interrupt(mut self, file: &Path) -> Failure {
-        self.drain(usize::MAX).await;
-        let imported = |count| format!("all earlier lines were imported ({count})");
-        let (line, rest) = match self.unacknowledged.pop_first() {
-            Some((before, line)) => {
-                let last = self.last_line;
-                (line, format!("{}, and the lines up to {last} may have been", imported(before)))
-            }
-            None if self.done == 0 => (1, "no lines were imported".to_owned()),
-            None => (self.last_line + 1, imported(self.done)),
-        };
-        Failure::At {
-            location: location(file, line),
-            cause: Box::new(Failure::interrupted()),
-            rest,
-        }
-    }
-
-    /// Collects completed writes, waiting until at most `count` are in flight.
-    async fn drain(&mut self, count: usize) {
-        loop {
-            let joined = if self.running.len() > count {
-                self.running.join_next().await
-            } else {
-                self.running.try_join_next()
-            };
-            let (pending, written) = match joined {
-                Some(Ok(written)) => written,
-                Some(Err(panic)) => std::panic::resume_unwind(panic.into_panic()),
-                None => break,
-            };
-            self.bytes -= pending.bytes;
-            match written {
-                Ok(()) | Err(Error::ConditionFailed { .. }) => {
-                    self.existing += u64::from(written.is_err());
-                    self.unacknowledged.remove(&pending.before);
-                    self.window.on_acknowledged(pending.bytes);
-                    self.done += 1;
-                }
-                Err(error) => {
-                    if self.failed.as_ref().is_none_or(|(first, _)| pending.before < first.before) {
-                        self.failed = Some((pending, error));
-                    }
+                Err(cause) => {
+                    return Err(stopped(self.path, self.number, cause, Progress::default()));
                 }
             }
         }
-        if self.running.is_empty() {
-            self.keys.clear();
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_failed_import_reports_what_was_written() {
-        let stop = |cause, before, after| {
-            let failure = stopped("f line 9".into(), cause, before, after);
-            (failure.code(), failure.to_string())
-        };
-        let late = || Failure::Client(Error::Timeout { may_have_happened: true, last: None });
-        let bad = || Failure::usage("bad");
-        assert_eq!(stop(bad(), 0, 0), (2, "f line 9: bad; no other lines were imported".into()));
-        assert_eq!(stop(late(), 0, 0).0, 5);
-        let text = "f line 9: bad; all earlier lines were imported (8)";
-        assert_eq!(stop(bad(), 8, 0), (7, text.into()));
-        assert_eq!(stop(late(), 8, 3).0, 7);
-        assert!(stop(late(), 8, 3).1.ends_with("(8), and 3 of the later lines"));
     }
 }

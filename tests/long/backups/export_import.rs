@@ -1,6 +1,7 @@
 //! `export`, `import` and `undelete`, including the lookup of a revision by time. Leased keys are
 //! skipped by default, because a copied lock key would have no owner and would never expire.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
 use std::os::unix::process::ExitStatusExt;
@@ -10,12 +11,15 @@ use std::time::{Duration, Instant};
 use harness::documents;
 use harness::values::incompressible;
 use harness::{Bootstrap, Cluster, test_native_and_etcd, until};
+use quicraft::batch_size;
 use quicraft::client::{Error, prefix};
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
 
 test_native_and_etcd! {
     export_import_and_undelete_skip_leased_keys_and_report_the_count,
     an_interrupted_import_reports_its_progress,
+    an_import_has_the_same_result_with_any_batch_size,
     a_time_resolves_to_a_revision_or_is_rejected,
     import_suggests_a_command_to_convert_other_formats,
     each_suggested_conversion_preserves_the_data,
@@ -222,7 +226,7 @@ async fn undelete_outlasts_the_compaction_that_it_causes() {
     ]));
     assert!(code == Some(0) && text.starts_with("100 keys restored"), "{text}{notes}");
     assert!(!fs::exists(notes.trim().split_once("kept in ").unwrap().1).unwrap());
-    cluster.until_audited(serde_json::json!({"action": "compact"})).await;
+    cluster.until_audited(json!({"action": "compact"})).await;
     let (_, _, error) = outcome(cluster.cli(&["get", "big/1", "--rev", &at]));
     assert!(error.contains("compacted") && error.contains("backup"), "{error}");
 }
@@ -267,5 +271,49 @@ async fn an_interrupted_import_reports_its_progress(mode: Bootstrap) {
             "line 3: interrupted; all earlier lines were imported (2), and the lines up to 3 may",
         ];
         assert!(reports.iter().any(|report| error.contains(report)), "{error}");
+    }
+}
+
+/// A `txn_max` of 4 makes the node reject the larger batches.
+async fn an_import_has_the_same_result_with_any_batch_size(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).settings("txn_max = 4").start().await;
+    let client = cluster.client().await;
+    for size in [1, 2, 3, 4, 5, 6, 7, 8, 128] {
+        // The keys repeat at all distances, and some values exceed a batch.
+        let rows = (0..300).map(|line: usize| {
+            let padding = " ".repeat(if line.is_multiple_of(37) { 20_000 } else { 0 });
+            (format!("{size}/{}", line * line % 211), format!("{line}{padding}"))
+        });
+        let lines =
+            rows.clone().map(|(key, value)| format!("{}\n", json!({"key": key, "value": value})));
+        fs::write(cluster.path("file"), lines.collect::<String>()).unwrap();
+        let mut import = cluster.command_of(&cluster.binary);
+        import.args(["import", "file"]).env(batch_size::VARIABLE, size.to_string());
+        let (code, text, error) = outcome(import.output().unwrap());
+        assert!(code == Some(0) && text.starts_with("300 keys written"), "{text}{error}");
+
+        let stored = client.txn().then(prefix(format!("{size}/")).get()).commit().await.unwrap();
+        let stored = stored.rows(0).iter().map(|row| (&row.key[..], &row.value[..]));
+        let expected = BTreeMap::from_iter(rows);
+        let expected = expected.iter().map(|(key, value)| (key.as_bytes(), value.as_bytes()));
+        assert!(stored.eq(expected), "batches of {size}");
+    }
+}
+
+// Modes: native only, because `cert client --prefix` needs Quicraft's CA.
+#[tokio::test]
+async fn an_import_names_the_denied_line_within_a_batch() {
+    let cluster = Cluster::builder().start().await;
+    documents::run_until(&cluster.path(""), "quicraft cert client app --prefix app/", |_| true);
+    let key = |line| if line == 70 { "other".to_owned() } else { format!("app/{line:03}") };
+    let lines = (1..=100).map(|line| format!("{}\n", json!({"key": key(line), "value": ""})));
+    fs::write(cluster.path("file"), lines.collect::<String>()).unwrap();
+
+    let (code, _, error) = outcome(cluster.cli(&["import", "file", "--name", "app"]));
+    assert!(code == Some(7) && error.contains("file line 70: "), "{error}");
+    assert!(error.contains("all earlier lines were imported (69)"), "{error}");
+    let client = cluster.client().await;
+    for line in 1..70 {
+        assert!(client.get(key(line)).await.unwrap().is_some(), "line {line}");
     }
 }

@@ -225,7 +225,7 @@ async fn a_piped_import_writes_all_lines_before_the_first_bad_one_and_counts_the
             &cluster.cli(&["import", "x.json"]),
             if reason.contains("1024") { 4 } else { 2 },
         );
-        assert!(text.contains("x.json line 1: ") && text.contains("no other lines"), "{text}");
+        assert!(text.contains("x.json line 1: ") && text.contains("no lines were"), "{text}");
     }
     assert_eq!(assert_exit(&cluster.cli(&["import", "data"]), 2).lines().count(), 1);
     assert!(
