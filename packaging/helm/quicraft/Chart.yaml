@@ -2,7 +2,7 @@ apiVersion: v2
 name: quicraft
 description: A durable, replicated, ordered key-value store with the etcd v3 API
 type: application
-version: 0.1.4
-appVersion: 0.1.4
+version: 0.2.0
+appVersion: 0.2.0
 kubeVersion: ">=1.25.0-0"
 keywords: [raft, quic, etcd, key-value, database]
