@@ -27,24 +27,15 @@ token_defaults() { manual 'QUICRAFT_CONFIG=/var/lib/quicraft/node.toml'; }
 # Runs a client command on the first machine of a cluster with join tokens.
 admin() { on 1 "sudo -u quicraft quicraft $* --timeout 60s"; }
 
-# Issues certificates on the workstation for the given machines, and writes their node.toml from the
-# package's sample.
+# prepare_files COUNT: generates the files of that many nodes on the workstation.
 prepare_files() {
-  local machine
-  quicraft cert init
-  quicraft cert client --role admin
-  echo 'endpoints = ["10.0.0.1:7001"]' >certs/client.toml
-  for machine; do
-    quicraft cert node "n$machine" --host "10.0.0.$machine"
-    awk -v size=$# '/^\[\[members/ && ++members > size { exit } { print }' \
-      "$repository/packaging/node.toml" | sed "s/^name = \"\"/name = \"n$machine\"/" >"n$machine.toml"
-  done
+  bash -ec "$(manual 'cluster/n*/node.toml' | sed -E "s/ n[$(($1 + 1))-9]=[0-9.]+//g")"
 }
 
 deploy_with_files() {
-  upload "$1" certs/ca.crt "certs/n$1".{crt,key} "n$1.toml"
-  on "$1" "export SUDO_EDITOR='cp n$1.toml'
-    $(manual 'sudoedit /etc/quicraft/node.toml' | sed "s/n1/n$1/g")"
+  tar --create --directory cluster "n$1" | on "$1" 'tar --extract'
+  on "$1" "cd n$1; $(manual 'sudo install -m 644 -t /etc/quicraft node.toml')"
+  on "$1" "rm -r n$1"
 }
 
 # restore_nodes CONFIG N...: restores the workstation's cluster.snap on existing nodes.

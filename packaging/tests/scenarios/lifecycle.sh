@@ -25,7 +25,7 @@ check "the service fails to start with the sample configuration" \
 check "systemd does not retry that start" prints failed property 1 ActiveState
 
 override 1 quicraft $'[Service]\nMemoryMax=700M'
-check "the certificates are issued" prepare_files 1
+check "the files are generated" prepare_files 1
 check "the service starts" deploy_with_files 1
 check "a client writes" eventually client put key 1
 check "the node reports its status to systemd" eventually reports_status

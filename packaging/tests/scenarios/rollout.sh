@@ -8,6 +8,12 @@ layouts=(
 )
 key_owners=([1]=etcd:etcd [2]=root:etcd [3]=etcd:root)
 
+issue_certificates() {
+  local machine
+  quicraft cert init
+  for machine in 1 2 3; do quicraft cert node "n$machine" --host "10.0.0.$machine"; done
+}
+
 install_etcd() {
   on "$1" 'sudo systemctl mask --runtime etcd
     sudo dpkg -i /opt/etcd-server_*.deb
@@ -50,7 +56,7 @@ purge_etcd() {
 }
 
 check "the machines boot" boot 1 2 3
-check "the certificates are issued" prepare_files 1 2 3
+check "the certificates are issued" issue_certificates
 for machine in 1 2 3; do
   check "n$machine installs etcd" install_etcd $machine
   check "n$machine installs Quicraft" install_package $machine
