@@ -23,8 +23,10 @@ pub(super) struct Writes<'a> {
     client: &'a Client,
     file: &'a Path,
     if_absent: bool,
+    /// Whether lines may share a transaction. It is cleared once a node has rejected one.
+    is_batching: bool,
     unsent: Batch,
-    running: JoinSet<Outcome>,
+    running: JoinSet<(Batch, Outcome)>,
     /// The number and the size of the writes in flight.
     running_lines: usize,
     running_bytes: usize,
@@ -61,10 +63,11 @@ struct Put {
 }
 
 /// The result of a batch, of which the first `done` writes have succeeded.
+#[derive(Default)]
 struct Outcome {
-    batch: Batch,
     done: usize,
     existing: u64,
+    is_transaction_rejected: bool,
     error: Option<Error>,
 }
 
@@ -80,6 +83,8 @@ pub(super) struct Progress {
     /// The numbers of earlier and of later lines that were imported.
     before: u64,
     after: u64,
+    /// Whether these numbers include existing keys that were skipped.
+    has_skipped: bool,
     /// The last line that was sent, if the result of a write is unknown.
     unknown_up_to: Option<u64>,
 }
@@ -90,6 +95,8 @@ impl<'a> Writes<'a> {
             client,
             file,
             if_absent,
+            // Conditions would need nested transactions, which etcd's flags limit more strictly.
+            is_batching: !if_absent,
             unsent: Batch::default(),
             running: JoinSet::new(),
             running_lines: 0,
@@ -117,8 +124,7 @@ impl<'a> Writes<'a> {
         }
 
         let bytes = Window::size_of(&key, &value);
-        // Conditions would need nested transactions, which etcd's flags limit more strictly.
-        let keys_max = if self.if_absent { 1 } else { IMPORT_BATCH_KEYS.get() };
+        let keys_max = if self.is_batching { IMPORT_BATCH_KEYS.get() } else { 1 };
         let is_full = self.unsent.puts.len() >= keys_max;
         if is_full || self.unsent.bytes + bytes > IMPORT_BATCH_BYTES.get() {
             self.flush().await;
@@ -142,7 +148,7 @@ impl<'a> Writes<'a> {
             self.drain(self.running.len() - 1).await;
         }
 
-        let batch = std::mem::take(&mut self.unsent);
+        let mut batch = std::mem::take(&mut self.unsent);
         if self.has_failed {
             return;
         }
@@ -153,7 +159,11 @@ impl<'a> Writes<'a> {
         self.sent += count as u64;
         self.running_lines += count;
         self.running_bytes += batch.bytes;
-        self.running.spawn(batch.write(self.client.clone(), self.if_absent));
+        let (client, if_absent) = (self.client.clone(), self.if_absent);
+        self.running.spawn(async move {
+            let outcome = batch.write(&client, if_absent).await;
+            (batch, outcome)
+        });
     }
 
     /// Completes all writes. `invalid` is the line at which the input has failed, with the cause.
@@ -184,7 +194,12 @@ impl<'a> Writes<'a> {
         let is_unknown =
             |it: &Unacknowledged| it.error.as_ref().is_none_or(Error::may_have_happened);
         let unknown_up_to = self.unacknowledged.values().any(is_unknown).then_some(self.last_line);
-        Progress { before, after: self.done - before, unknown_up_to }
+        Progress {
+            before,
+            after: self.done - before,
+            has_skipped: self.existing > 0,
+            unknown_up_to,
+        }
     }
 
     /// Collects completed requests, waiting until at most `count` are in flight.
@@ -196,7 +211,7 @@ impl<'a> Writes<'a> {
                 self.running.try_join_next()
             };
             match joined {
-                Some(Ok(outcome)) => self.record(outcome),
+                Some(Ok((batch, outcome))) => self.record(&batch, outcome),
                 Some(Err(panic)) => std::panic::resume_unwind(panic.into_panic()),
                 None => break,
             }
@@ -206,7 +221,9 @@ impl<'a> Writes<'a> {
         }
     }
 
-    fn record(&mut self, Outcome { batch, done, existing, error }: Outcome) {
+    fn record(&mut self, batch: &Batch, outcome: Outcome) {
+        let Outcome { done, existing, is_transaction_rejected, error } = outcome;
+        self.is_batching &= !is_transaction_rejected;
         self.running_lines -= batch.puts.len();
         self.running_bytes -= batch.bytes;
         self.done += done as u64;
@@ -224,58 +241,56 @@ impl<'a> Writes<'a> {
 }
 
 impl Batch {
-    async fn write(mut self, client: Client, if_absent: bool) -> Outcome {
-        if self.puts.len() > 1 {
-            let puts = self.puts.iter().map(|put| key(&*put.key).put(&*put.value));
-            let txn = puts.fold(Txn::new(), Txn::then);
-            match client.transact(&txn).await {
-                Ok(_) => {
-                    return Outcome {
-                        done: self.puts.len(),
-                        batch: self,
-                        existing: 0,
-                        error: None,
-                    };
-                }
-                // Separate writes either succeed, or identify the line that is at fault.
-                Err(
-                    Error::Invalid { .. }
-                    | Error::TooLarge { .. }
-                    | Error::Denied { .. }
-                    | Error::NoSpace,
-                ) => {}
-                Err(error) => {
-                    return Outcome { batch: self, done: 0, existing: 0, error: Some(error) };
-                }
-            }
+    async fn write(&mut self, client: &Client, if_absent: bool) -> Outcome {
+        if self.puts.len() == 1 {
+            return self.write_separately(client, if_absent).await;
         }
 
-        let (mut done, mut existing, mut error) = (0, 0, None);
-        for put in &mut self.puts {
-            let (key, value) = (std::mem::take(&mut put.key), std::mem::take(&mut put.value));
-            let written = if if_absent {
-                client.write(key).if_absent().put(value).await.map(drop)
-            } else {
-                client.put(key, value).await.map(drop)
-            };
-            match written {
-                Ok(()) => {}
-                Err(Error::ConditionFailed { .. }) => existing += 1,
-                Err(other) => {
-                    error = Some(other);
-                    break;
-                }
+        let puts = self.puts.iter().map(|put| key(&*put.key).put(&*put.value));
+        let txn = puts.fold(Txn::new(), Txn::then);
+        match client.transact(&txn).await {
+            Ok(_) => Outcome { done: self.puts.len(), ..Outcome::default() },
+            // Separate writes either succeed, or identify the line that is at fault.
+            Err(
+                Error::Invalid { .. }
+                | Error::TooLarge { .. }
+                | Error::Denied { .. }
+                | Error::NoSpace,
+            ) => {
+                let outcome = self.write_separately(client, if_absent).await;
+                Outcome { is_transaction_rejected: true, ..outcome }
             }
-            done += 1;
+            Err(error) => Outcome { error: Some(error), ..Outcome::default() },
         }
-        Outcome { batch: self, done, existing, error }
+    }
+
+    /// Writes one line at a time, up to the first failure. Takes the keys and values.
+    async fn write_separately(&mut self, client: &Client, if_absent: bool) -> Outcome {
+        let mut outcome = Outcome::default();
+        for put in &mut self.puts {
+            let (name, value) = (std::mem::take(&mut put.key), std::mem::take(&mut put.value));
+            let is_written = if if_absent {
+                // Unlike `Write::if_absent`, this does not fetch the value of an existing key.
+                let txn = Txn::new().when(key(&*name).is_missing()).then(key(name).put(value));
+                client.transact(&txn).await.map(|done| done.succeeded)
+            } else {
+                client.put(name, value).await.map(|_| true)
+            };
+            match is_written {
+                Ok(is_written) => outcome.existing += u64::from(!is_written),
+                Err(error) => return Outcome { error: Some(error), ..outcome },
+            }
+            outcome.done += 1;
+        }
+        outcome
     }
 }
 
 impl Progress {
     fn failure(self, file: &Path, line: u64, cause: Failure) -> Failure {
-        let Progress { before, after, unknown_up_to } = self;
-        let earlier = format!("all earlier lines were imported ({before})");
+        let Progress { before, after, has_skipped, unknown_up_to } = self;
+        let or_skipped = if has_skipped { " or skipped" } else { "" };
+        let earlier = format!("all earlier lines were imported{or_skipped} ({before})");
         let rest = match unknown_up_to {
             Some(last) => format!("{earlier}, and the lines up to {last} may have been"),
             None if after > 0 => format!("{earlier}, and {after} of the later lines"),
@@ -304,7 +319,7 @@ mod tests {
     #[test]
     fn a_failed_import_reports_what_was_written() {
         let stop = |cause, before, after, unknown_up_to| {
-            let progress = Progress { before, after, unknown_up_to };
+            let progress = Progress { before, after, has_skipped: false, unknown_up_to };
             let failure = stopped(Path::new("f"), 9, cause, progress);
             (failure.code(), failure.to_string())
         };
