@@ -116,7 +116,7 @@ pub(super) fn open_input(path: &Path, output: &Output) -> Result<File> {
 pub(super) struct ExportedRow<'a> {
     key: JsonBytes<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    lease: Option<String>,
+    pub(super) lease: Option<String>,
     value: JsonBytes<'a>,
 }
 
@@ -126,6 +126,15 @@ impl ExportedRow<'_> {
             key: JsonBytes(&row.key),
             lease: row.lease.is_some().then(|| row.lease.to_string()),
             value: JsonBytes(&row.value),
+        }
+    }
+
+    /// Reverses [`parse`] for a line of an export.
+    pub(super) fn of_line(line: &Line) -> ExportedRow<'_> {
+        ExportedRow {
+            key: JsonBytes(&line.key),
+            lease: line.lease.as_ref().and_then(|id| id.as_str()).map(str::to_owned),
+            value: JsonBytes(&line.value),
         }
     }
 }
@@ -287,14 +296,15 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// Like [`Rows::next`], but sends the queued writes before it waits for more input.
+    /// Like [`Rows::next`], but sends the queued writes before it waits for more input. It does not
+    /// wait after a failed write.
     async fn next_or_flush(&mut self, writes: &mut Writes<'_>) -> Result<Option<Line>> {
         let mut next = pin!(self.next());
         if let Some(row) = next.as_mut().now_or_never() {
             return row;
         }
         writes.flush().await;
-        next.await
+        if writes.has_failed() { Ok(None) } else { next.await }
     }
 
     /// Reads all rows, and returns their number.

@@ -20,6 +20,7 @@ use self::staging::Staging;
 use super::jsonl::Line;
 use super::lease::parse_id;
 use super::scan::named_keys;
+use super::undo::command_line;
 use super::window::Window;
 use crate::batch_size::UNDELETE_PAGE_BYTES;
 use crate::cli::console::{
@@ -78,7 +79,8 @@ pub(crate) async fn run(
         (_, Some(prefix)) => format!("with prefix '{}'", terminal_text(prefix.as_encoded_bytes())),
         _ => "in the range".to_owned(),
     };
-    let mut plan = Plan { overwrite, leased, ..Plan::default() };
+    let import = command_line("import".to_owned(), client, flags, output);
+    let mut plan = Plan { overwrite, leased, import, ..Plan::default() };
     let selected = match key.map(OsString::into_encoded_bytes) {
         // A scan needs an end, which `Keys::bounds` does not return for a single key.
         Some(key) => range(key.clone(), [key, vec![0]].concat()),
@@ -86,22 +88,18 @@ pub(crate) async fn run(
     };
     plan.collect(client, &selected, revision).await?;
 
-    let changed_before = plan.changed.keys;
     let mut progress =
-        Progress { changed: changed_before, ended: plan.ended.keys, ..Progress::default() };
+        Progress { changed: plan.changed.keys, ended: plan.ended.keys, ..Progress::default() };
     let action = format!("restore {} {scope} from revision {revision}", keys(plan.wanted.keys));
     if plan.wanted.keys > 0 && (yes || confirm::prompt(&action, client, flags).await?) {
         if let Err(failure) = plan.execute(client, &mut progress).await {
+            let if_absent = if overwrite { "" } else { " --if-absent" };
+            let import = format!("{}{if_absent}", plan.import);
             // A copy that cannot be saved must not hide the original failure.
-            let _ = announce(&mut plan.wanted, "the keys to restore");
+            let _ = announce(&mut plan.wanted, "the keys to restore", &import);
             return Err(failure);
         }
-        if progress.changed > changed_before {
-            // Some keys were created concurrently, and only this copy has their old values.
-            announce(&mut plan.wanted, "the keys to restore").map_err(Failure::after_change)?;
-        } else {
-            plan.wanted.discard();
-        }
+        plan.wanted.discard();
     }
 
     let Progress { written, changed, ended, .. } = progress;
@@ -122,6 +120,8 @@ struct Plan {
     overwrite: bool,
     leased: bool,
     leases: OldLeases,
+    /// The command that writes a saved copy, without its file.
+    import: String,
     /// The keys to write.
     wanted: Staging,
     /// The keys that are skipped because they have another value.
@@ -201,10 +201,10 @@ impl Plan {
     async fn execute(&mut self, client: &Client, progress: &mut Progress) -> Result {
         let may_compact = self.check_space(client).await?;
         if may_compact && self.changed.keys > 0 {
-            announce(&mut self.changed, "the skipped keys")?;
+            announce(&mut self.changed, "the skipped keys", &self.import)?;
         }
         if may_compact && self.ended.keys > 0 {
-            announce(&mut self.ended, "the keys that had a lease")?;
+            announce(&mut self.ended, "the keys that had a lease", &self.import)?;
         }
         if may_compact {
             let path = self.wanted.keep()?;
@@ -215,6 +215,17 @@ impl Plan {
             ));
         }
 
+        let mut created = self.write(client, progress).await?;
+        if may_compact && created.keys > 0 {
+            let what = "the keys that were created meanwhile";
+            announce(&mut created, what, &self.import).map_err(Failure::after_change)?;
+        }
+        Ok(())
+    }
+
+    /// Writes all wanted keys. Returns the old values of those that another client has created.
+    async fn write(&mut self, client: &Client, progress: &mut Progress) -> Result<Staging> {
+        let mut created = Staging::default();
         let mut window = Window::new(client.timeout());
         for page in self.wanted.pages()? {
             let mut parts = vec![page?];
@@ -226,7 +237,11 @@ impl Plan {
                     continue;
                 }
                 match self.restore(client, &part, progress).await {
-                    Ok(()) => window.on_acknowledged(bytes),
+                    Ok(existing) => {
+                        window.on_acknowledged(bytes);
+                        let saved = existing.into_iter().try_for_each(|it| created.push_line(it));
+                        saved.map_err(Failure::after_change)?;
+                    }
                     // The transaction may exceed the nodes' limits, or one of its leases has ended.
                     Err(Error::Invalid { .. } | Error::TooLarge { .. } | Error::LeaseUnknown)
                         if part.len() > 1 =>
@@ -243,16 +258,16 @@ impl Plan {
                 }
             }
         }
-        Ok(())
+        Ok(created)
     }
 
-    /// Writes a page of keys in one transaction.
-    async fn restore(
+    /// Writes a page of keys in one transaction. Returns those that exist, and were skipped.
+    async fn restore<'a>(
         &self,
         client: &Client,
-        page: &[Line],
+        page: &'a [Line],
         progress: &mut Progress,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<&'a Line>, Error> {
         let (mut puts, mut sent, mut expired) = (Vec::new(), Vec::new(), Vec::new());
         for line in page {
             let plain = || key(&*line.key).put(&*line.value);
@@ -272,16 +287,17 @@ impl Plan {
             // One condition costs much less than one per key, and holds after a range delete.
             txn = txn.when(range(&*first.key, [&*last.key, &[0]].concat()).is_missing());
         }
-        if !progress.has_met_keys && client.transact(&txn).await?.succeeded {
-            progress.written += sent.len() as u64;
-        } else {
-            progress.has_met_keys = true;
-            restore_missing(client, txn.then, &sent, progress).await?;
-        }
+        let is_written = !progress.has_met_keys && client.transact(&txn).await?.succeeded;
+        progress.has_met_keys = !is_written;
+        let existing =
+            if is_written { Vec::new() } else { restore_missing(client, txn.then, &sent).await? };
 
+        progress.written += (sent.len() - existing.len()) as u64;
+        progress.changed += existing.len() as u64;
+        existing.iter().for_each(|line| report_skipped(&line.key, HAS_CHANGED));
         progress.ended += expired.len() as u64;
         expired.iter().for_each(|line| report_skipped(&line.key, HAS_ENDED));
-        Ok(())
+        Ok(existing)
     }
 
     /// Fails if the keys do not fit in the store. Returns whether they may fill it so far that it
@@ -315,32 +331,29 @@ impl Plan {
     }
 }
 
-/// Executes each put whose key is missing, in one transaction.
-async fn restore_missing(
+/// Executes each put whose key is missing, in one transaction. Returns the other lines.
+async fn restore_missing<'a>(
     client: &Client,
     puts: Vec<Action>,
-    lines: &[&Line],
-    progress: &mut Progress,
-) -> Result<(), Error> {
+    lines: &[&'a Line],
+) -> Result<Vec<&'a Line>, Error> {
     let if_missing =
         |(put, line): (Action, &&Line)| Txn::new().when(key(&*line.key).is_missing()).then(put);
     let txn = puts.into_iter().zip(lines).map(if_missing).fold(Txn::new(), Txn::then);
     let done = client.transact(&txn).await?;
 
-    for (index, line) in lines.iter().enumerate() {
+    let mut existing = Vec::new();
+    for (index, &line) in lines.iter().enumerate() {
         let is_written = match done.results.as_ref().and_then(|results| results.get(index)) {
             Some(result) => matches!(result, StepResult::Txn { succeeded: true, .. }),
             // A compaction has discarded the results.
             None => client.get(&line.key).await?.is_some_and(|it| it.bytes == line.value),
         };
-        if is_written {
-            progress.written += 1;
-        } else {
-            progress.changed += 1;
-            report_skipped(&line.key, HAS_CHANGED);
+        if !is_written {
+            existing.push(line);
         }
     }
-    Ok(())
+    Ok(existing)
 }
 
 /// The second and the first half of the keys, in the order for a stack.
@@ -349,12 +362,12 @@ fn halves(mut lines: Vec<Line>) -> [Vec<Line>; 2] {
 }
 
 /// Keeps a copy, and prints how to use it.
-fn announce(staging: &mut Staging, what: &str) -> Result {
+fn announce(staging: &mut Staging, what: &str, import: &str) -> Result {
     let path = shell_quote(&staging.keep()?.to_string_lossy());
     let leased = if staging.has_leases { " --leased" } else { "" };
     eprint_line(format_args!(
         "the old values of {what} were saved: if the history has been compacted, write them with \
-         `quicraft import {path}{leased}`"
+         `{import} {path}{leased}`"
     ));
     Ok(())
 }

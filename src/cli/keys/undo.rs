@@ -56,23 +56,36 @@ pub(super) fn suggest(
     flags: &ClientFlags,
     output: &Output,
 ) {
-    let flag = |name: &str, value: &[u8]| {
-        let separator = if value.starts_with(b"-") { '=' } else { ' ' };
-        format!("{name}{separator}{}", quote(value, output))
-    };
+    let flag = |name, value| flag(name, value, output);
     let range = match keys.bounds() {
         (from, to) if to == prefix_end(from).as_deref() => flag("--prefix", from),
         (from, Some(to)) => format!("{} {}", flag("--from", from), flag("--to", to)),
         (from, None) => flag("--from", from),
     };
-    let mut words = vec![format!("undelete {range} --at {} --yes", revision.saturating_sub(1))];
-    if !output.in_shell {
-        words.insert(0, "quicraft".to_owned());
-        for (name, value) in flags.to_arguments(client) {
-            words.push(value.map_or_else(|| name.to_owned(), |value| flag(name, value.as_bytes())));
-        }
+    let undelete = format!("undelete {range} --at {} --yes", revision.saturating_sub(1));
+    eprint_line(format_args!("to undo: {}", command_line(undelete, client, flags, output)));
+}
+
+/// Completes a suggested command, so that it reaches the same cluster as the current one.
+pub(super) fn command_line(
+    command: String,
+    client: &Client,
+    flags: &ClientFlags,
+    output: &Output,
+) -> String {
+    if output.in_shell {
+        return command;
     }
-    eprint_line(format_args!("to undo: {}", words.join(" ")));
+    let mut words = vec!["quicraft".to_owned(), command];
+    for (name, value) in flags.to_arguments(client) {
+        words.push(value.map_or_else(|| name.to_owned(), |it| flag(name, it.as_bytes(), output)));
+    }
+    words.join(" ")
+}
+
+fn flag(name: &str, value: &[u8], output: &Output) -> String {
+    let separator = if value.starts_with(b"-") { '=' } else { ' ' };
+    format!("{name}{separator}{}", quote(value, output))
 }
 
 /// Quotes any bytes for a POSIX shell, or for `quicraft shell`.

@@ -19,6 +19,7 @@ use serde_json::json;
 test_native_and_etcd! {
     export_import_and_undelete_skip_leased_keys_and_report_the_count,
     an_interrupted_import_reports_its_progress,
+    a_killed_undelete_leaves_no_partial_copy,
     an_import_has_the_same_result_with_any_batch_size,
     a_time_resolves_to_a_revision_or_is_rejected,
     import_suggests_a_command_to_convert_other_formats,
@@ -315,5 +316,29 @@ async fn an_import_names_the_denied_line_within_a_batch() {
     let client = cluster.client().await;
     for line in 1..70 {
         assert!(client.get(key(line)).await.unwrap().is_some(), "line {line}");
+    }
+}
+
+async fn a_killed_undelete_leaves_no_partial_copy(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    let lines =
+        (0..3000).map(|n| format!("{}\n", json!({"key": format!("u/{n:04}"), "value": ""})));
+    fs::write(cluster.path("file"), lines.collect::<String>()).unwrap();
+    assert!(cluster.cli(&["import", "file"]).status.success());
+    let at = (client.delete_keys(prefix("u/")).await.unwrap().revision - 1).to_string();
+
+    fs::create_dir(cluster.path("tmp")).unwrap();
+    let mut command = cluster.command_of(&cluster.binary);
+    command.args(["undelete", "--prefix", "u/", "--at", &at, "--yes"]);
+    command.env("TMPDIR", cluster.path("tmp")).env(batch_size::VARIABLE, "1");
+    let mut undelete = command.stdout(Stdio::null()).spawn().unwrap();
+    until("the first key", async || client.get("u/0000").await.unwrap()).await;
+    undelete.kill().unwrap();
+    undelete.wait().unwrap();
+
+    // A store with little free space makes the command keep its complete copy.
+    for copy in fs::read_dir(cluster.path("tmp")).unwrap() {
+        assert_eq!(fs::read_to_string(copy.unwrap().path()).unwrap().lines().count(), 3000);
     }
 }

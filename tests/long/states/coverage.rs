@@ -41,7 +41,7 @@ fn every_command_in_an_error_is_run_by_a_test() {
             // The subcommand may be a variable, in which case its form is unknown.
             for command in commands_in(literal).filter(|it| !it.starts_with("quicraft {")) {
                 found += 1;
-                if form(command).starts_with("manual") {
+                if form(command).starts_with("manual") || form(command) == "--help" {
                     let output = Command::new(binary()).args(command.split(' ').skip(1)).output();
                     assert!(output.unwrap().status.success(), "{}: {command}", path.display());
                 } else if !tested.contains(&form(command)) {

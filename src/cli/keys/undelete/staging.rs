@@ -1,13 +1,12 @@
 //! A local copy of old values, which survives a compaction of the history that they came from.
 //!
 //! A copy that fits in one transaction stays in memory. A larger one is a temporary file in the
-//! format of `quicraft export`, which only its owner can read.
+//! format of `quicraft export`, which only its owner can read. That file has no name until it is
+//! complete and is to be kept, so that a killed command leaves no partial copy behind.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Write};
-use std::path::PathBuf;
-
-use tempfile::NamedTempFile;
+use std::io::{self, BufRead, BufReader, Seek, Write};
+use std::path::{Path, PathBuf};
 
 use crate::batch_size::{UNDELETE_PAGE_BYTES, UNDELETE_PAGE_KEYS};
 use crate::cli::console::{Failure, Result};
@@ -18,13 +17,23 @@ use crate::client::Row;
 pub(super) struct Staging {
     /// The lines that follow those in the file.
     buffer: Vec<u8>,
-    file: Option<NamedTempFile>,
+    file: Option<File>,
+    /// The name of the file, once it is kept.
+    path: Option<PathBuf>,
     pub(super) keys: u64,
     pub(super) has_leases: bool,
 }
 
 impl Staging {
     pub(super) fn push(&mut self, row: &Row) -> Result {
+        self.add(&ExportedRow::of(row))
+    }
+
+    pub(super) fn push_line(&mut self, line: &Line) -> Result {
+        self.add(&ExportedRow::of_line(line))
+    }
+
+    fn add(&mut self, row: &ExportedRow<'_>) -> Result {
         if self.buffer.len() >= UNDELETE_PAGE_BYTES.get()
             || self.keys == UNDELETE_PAGE_KEYS.get() as u64
         {
@@ -32,8 +41,7 @@ impl Staging {
         }
         self.keys += 1;
         self.has_leases |= row.lease.is_some();
-        serde_json::to_writer(&mut self.buffer, &ExportedRow::of(row))
-            .map_err(|error| failure(error.into()))?;
+        serde_json::to_writer(&mut self.buffer, row).map_err(|error| failure(error.into()))?;
         self.buffer.push(b'\n');
         Ok(())
     }
@@ -43,26 +51,35 @@ impl Staging {
         self.file.is_some()
     }
 
-    /// Makes the copy durable, and keeps it even if the process ends, until [`Staging::discard`].
+    /// Makes the complete copy durable, and keeps it even if the process ends, until
+    /// [`Staging::discard`].
     pub(super) fn keep(&mut self) -> Result<PathBuf> {
-        let file = self.flush().map_err(failure)?;
-        file.as_file().sync_all().map_err(failure)?;
-        file.disable_cleanup(true);
-        Ok(file.path().to_owned())
+        if let Some(path) = &self.path {
+            return Ok(path.clone());
+        }
+        let (file, path) = self.copy_to_named_file().map_err(failure)?;
+        self.buffer.clear();
+        self.file = Some(file);
+        Ok(self.path.insert(path).clone())
+    }
+
+    fn copy_to_named_file(&self) -> io::Result<(File, PathBuf)> {
+        let mut names = tempfile::Builder::new();
+        names.prefix("undelete-").suffix(".json");
+        let mut named = create(|directory| names.tempfile_in(directory))?;
+        io::copy(&mut self.contents()?, &mut named)?;
+        named.as_file().sync_all()?;
+        Ok(named.keep()?)
     }
 
     pub(super) fn discard(self) {
         // Ignore the error: the keys have been restored.
-        let _ = self.file.map(|file| fs::remove_file(file.path()));
+        let _ = self.path.map(fs::remove_file);
     }
 
     /// Reads the copy in pages, each of which fits in one transaction.
     pub(super) fn pages(&self) -> Result<impl Iterator<Item = Result<Vec<Line>>> + use<>> {
-        let file: Box<dyn BufRead> = match &self.file {
-            Some(file) => Box::new(BufReader::new(File::open(file.path()).map_err(failure)?)),
-            None => Box::new(io::empty()),
-        };
-        let mut lines = io::Read::chain(file, io::Cursor::new(self.buffer.clone())).split(b'\n');
+        let mut lines = self.contents().map_err(failure)?.split(b'\n');
         let mut page = move || {
             let (mut page, mut bytes) = (Vec::new(), 0);
             while page.len() < UNDELETE_PAGE_KEYS.get()
@@ -77,21 +94,33 @@ impl Staging {
         Ok(std::iter::from_fn(move || page().map_err(failure).transpose()))
     }
 
-    fn flush(&mut self) -> io::Result<&mut NamedTempFile> {
+    /// Reads the copy from its start. All readers share the position in the file.
+    fn contents(&self) -> io::Result<impl BufRead + use<>> {
+        let file: Box<dyn BufRead> = match &self.file {
+            Some(file) => {
+                let mut file = file.try_clone()?;
+                file.rewind()?;
+                Box::new(BufReader::new(file))
+            }
+            None => Box::new(io::empty()),
+        };
+        Ok(io::Read::chain(file, io::Cursor::new(self.buffer.clone())))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
         let file = match self.file.take() {
             Some(file) => file,
-            None => {
-                let mut names = tempfile::Builder::new();
-                names.prefix("undelete-").suffix(".json");
-                // The container image has no temporary directory, and works in its volume.
-                names.tempfile().or_else(|error| names.tempfile_in(".").or(Err(error)))?
-            }
+            None => create(|directory| tempfile::tempfile_in(directory))?,
         };
-        let file = self.file.insert(file);
-        file.write_all(&self.buffer)?;
+        self.file.insert(file).write_all(&self.buffer)?;
         self.buffer.clear();
-        Ok(file)
+        Ok(())
     }
+}
+
+/// Creates a file in the temporary directory. The container image has none, and uses its volume.
+fn create<T>(file_in: impl Fn(&Path) -> io::Result<T>) -> io::Result<T> {
+    file_in(&std::env::temp_dir()).or_else(|error| file_in(Path::new(".")).or(Err(error)))
 }
 
 fn failure(error: io::Error) -> Failure {

@@ -204,9 +204,10 @@ async fn a_confined_undelete_saves_the_values_that_it_skips() {
     succeeds(&cluster, "app", "del in/a");
     let output = run_as(&cluster, "app", &format!("undelete --prefix in/ --at {at} --yes"));
     let notes = String::from_utf8(output.stderr).unwrap();
-    let saved = notes.split('`').find_map(|it| it.strip_prefix("quicraft import ")).unwrap();
-    succeeds(&cluster, "app", &format!("import {saved}"));
-    fs::remove_file(saved).unwrap();
+    let import = notes.split('`').find(|it| it.starts_with("quicraft import ")).unwrap();
+    let (succeeded, text) = harness::documents::run(&cluster.path(""), import);
+    assert!(succeeded && import.contains("--name app"), "{import}: {text}");
+    fs::remove_file(import.rsplit(' ').next().unwrap()).unwrap();
     assert_eq!(succeeds(&cluster, "app", "get in/b"), "first");
 }
 

@@ -216,9 +216,11 @@ async fn an_undelete_without_space_writes_nothing_and_saves_the_values() {
     }
     let revision = client.delete_keys(quicraft::client::prefix("big/")).await.unwrap().revision;
     let line = format!("env TMPDIR=. quicraft undelete --prefix big/ --at {} --yes", revision - 1);
-    let import = until_suggested(&deployment, 0, &line, "import").await;
+    let import = until_suggested(&deployment, 0, &line, "import --if-absent").await;
     assert!(client.get("big/0").await.unwrap().is_none());
     client.compact(revision).await.unwrap();
+    until("space for a put", async || client.put("big/0", "newer").await.ok()).await;
     deployment.until_succeeds(0, &import).await;
+    assert_eq!(client.get("big/0").await.unwrap().unwrap().bytes, "newer");
     assert!(client.get("big/99").await.unwrap().is_some());
 }
