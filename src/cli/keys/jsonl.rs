@@ -116,7 +116,7 @@ pub(super) fn open_input(path: &Path, output: &Output) -> Result<File> {
 pub(super) struct ExportedRow<'a> {
     key: JsonBytes<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) lease: Option<String>,
+    lease: Option<String>,
     value: JsonBytes<'a>,
 }
 
@@ -126,15 +126,6 @@ impl ExportedRow<'_> {
             key: JsonBytes(&row.key),
             lease: row.lease.is_some().then(|| row.lease.to_string()),
             value: JsonBytes(&row.value),
-        }
-    }
-
-    /// Reverses [`parse`] for a line of an export.
-    pub(super) fn of_line(line: &Line) -> ExportedRow<'_> {
-        ExportedRow {
-            key: JsonBytes(&line.key),
-            lease: line.lease.as_ref().and_then(|id| id.as_str()).map(str::to_owned),
-            value: JsonBytes(&line.value),
         }
     }
 }
@@ -304,7 +295,11 @@ impl<'a> Rows<'a> {
             return row;
         }
         writes.flush().await;
-        if writes.has_failed() { Ok(None) } else { next.await }
+        tokio::select! {
+            biased;
+            () = writes.until_failed() => Ok(None),
+            row = next => row,
+        }
     }
 
     /// Reads all rows, and returns their number.

@@ -93,13 +93,14 @@ pub(crate) async fn run(
     let action = format!("restore {} {scope} from revision {revision}", keys(plan.wanted.keys));
     if plan.wanted.keys > 0 && (yes || confirm::prompt(&action, client, flags).await?) {
         if let Err(failure) = plan.execute(client, &mut progress).await {
-            let if_absent = if overwrite { "" } else { " --if-absent" };
-            let import = format!("{}{if_absent}", plan.import);
-            // A copy that cannot be saved must not hide the original failure.
-            let _ = announce(&mut plan.wanted, "the keys to restore", &import);
-            return Err(failure);
+            return Err(failure.despite(plan.announce_wanted()));
         }
-        plan.wanted.discard();
+        if plan.may_compact && progress.written < plan.wanted.keys {
+            // Keys were created or have expired meanwhile, and only the copy has their old values.
+            plan.announce_wanted()?;
+        } else {
+            plan.wanted.discard();
+        }
     }
 
     let Progress { written, changed, ended, .. } = progress;
@@ -122,6 +123,8 @@ struct Plan {
     leases: OldLeases,
     /// The command that writes a saved copy, without its file.
     import: String,
+    /// Whether the writes may fill the store so far that it compacts its history.
+    may_compact: bool,
     /// The keys to write.
     wanted: Staging,
     /// The keys that are skipped because they have another value.
@@ -199,49 +202,23 @@ impl Plan {
     }
 
     async fn execute(&mut self, client: &Client, progress: &mut Progress) -> Result {
-        let may_compact = self.check_space(client).await?;
-        if may_compact && self.changed.keys > 0 {
-            announce(&mut self.changed, "the skipped keys", &self.import)?;
-        }
-        if may_compact && self.ended.keys > 0 {
-            announce(&mut self.ended, "the keys that had a lease", &self.import)?;
-        }
-        if may_compact {
-            let path = self.wanted.keep()?;
-            eprint_line(format_args!(
-                "restoring may compact the history: until it has finished, the old values are \
-                 kept in {}",
-                path.display()
-            ));
+        self.may_compact = self.check_space(client).await?;
+        if self.may_compact {
+            self.keep_copies()?;
         }
 
-        let mut created = self.write(client, progress).await?;
-        if may_compact && created.keys > 0 {
-            let what = "the keys that were created meanwhile";
-            announce(&mut created, what, &self.import).map_err(Failure::after_change)?;
-        }
-        Ok(())
-    }
-
-    /// Writes all wanted keys. Returns the old values of those that another client has created.
-    async fn write(&mut self, client: &Client, progress: &mut Progress) -> Result<Staging> {
-        let mut created = Staging::default();
         let mut window = Window::new(client.timeout());
         for page in self.wanted.pages()? {
             let mut parts = vec![page?];
             while let Some(part) = parts.pop() {
                 let bytes = part.iter().map(|line| Window::size_of(&line.key, &line.value)).sum();
                 // Keys that fit in one transaction are restored atomically, even on a slow link.
-                if self.wanted.is_large() && part.len() > 1 && bytes > window.bytes() {
+                if self.wanted.is_large && part.len() > 1 && bytes > window.bytes() {
                     parts.extend(halves(part));
                     continue;
                 }
                 match self.restore(client, &part, progress).await {
-                    Ok(existing) => {
-                        window.on_acknowledged(bytes);
-                        let saved = existing.into_iter().try_for_each(|it| created.push_line(it));
-                        saved.map_err(Failure::after_change)?;
-                    }
+                    Ok(()) => window.on_acknowledged(bytes),
                     // The transaction may exceed the nodes' limits, or one of its leases has ended.
                     Err(Error::Invalid { .. } | Error::TooLarge { .. } | Error::LeaseUnknown)
                         if part.len() > 1 =>
@@ -258,16 +235,44 @@ impl Plan {
                 }
             }
         }
-        Ok(created)
+        Ok(())
     }
 
-    /// Writes a page of keys in one transaction. Returns those that exist, and were skipped.
-    async fn restore<'a>(
+    fn keep_copies(&mut self) -> Result {
+        if self.changed.keys > 0 {
+            announce(&mut self.changed, "the skipped keys", &self.import)?;
+        }
+        if self.ended.keys > 0 {
+            let import = self.guarded_import();
+            announce(&mut self.ended, "the keys that had a lease", &import)?;
+        }
+        let path = self.wanted.keep()?;
+        eprint_line(format_args!(
+            "restoring may compact the history: until it has finished, the old values are kept in \
+             {}",
+            path.display()
+        ));
+        Ok(())
+    }
+
+    fn announce_wanted(&mut self) -> Result {
+        let import = self.guarded_import();
+        announce(&mut self.wanted, "the keys to restore", &import)
+    }
+
+    /// The import that replaces current values only if this command may.
+    fn guarded_import(&self) -> String {
+        let if_absent = if self.overwrite { "" } else { " --if-absent" };
+        format!("{}{if_absent}", self.import)
+    }
+
+    /// Writes a page of keys in one transaction.
+    async fn restore(
         &self,
         client: &Client,
-        page: &'a [Line],
+        page: &[Line],
         progress: &mut Progress,
-    ) -> Result<Vec<&'a Line>, Error> {
+    ) -> Result<(), Error> {
         let (mut puts, mut sent, mut expired) = (Vec::new(), Vec::new(), Vec::new());
         for line in page {
             let plain = || key(&*line.key).put(&*line.value);
@@ -297,7 +302,7 @@ impl Plan {
         existing.iter().for_each(|line| report_skipped(&line.key, HAS_CHANGED));
         progress.ended += expired.len() as u64;
         expired.iter().for_each(|line| report_skipped(&line.key, HAS_ENDED));
-        Ok(existing)
+        Ok(())
     }
 
     /// Fails if the keys do not fit in the store. Returns whether they may fill it so far that it
@@ -306,7 +311,7 @@ impl Plan {
         let leader = match client.leader_report().await {
             // A confined client may not read the size of the store.
             Err(Error::Denied { .. }) => {
-                if self.wanted.is_large() {
+                if self.wanted.is_large {
                     eprint_line("warning: this client cannot check whether the keys fit");
                 }
                 return Ok(true);

@@ -317,6 +317,14 @@ async fn an_import_names_the_denied_line_within_a_batch() {
     for line in 1..70 {
         assert!(client.get(key(line)).await.unwrap().is_some(), "line {line}");
     }
+
+    // The failure must not wait for the next line of an open pipe.
+    let mut command = cluster.command_of(&cluster.binary);
+    command.args(["import", "-", "--name", "app"]).stdin(Stdio::piped()).stderr(Stdio::null());
+    let mut import = command.spawn().unwrap();
+    let mut input = import.stdin.take().unwrap();
+    writeln!(input, "{}", json!({"key": key(70), "value": ""})).unwrap();
+    assert!(!until("the import's exit", async || import.try_wait().unwrap()).await.success());
 }
 
 async fn a_killed_undelete_leaves_no_partial_copy(mode: Bootstrap) {

@@ -166,6 +166,16 @@ impl<'a> Writes<'a> {
         });
     }
 
+    /// Collects completed requests, and returns only once one has failed.
+    pub(super) async fn until_failed(&mut self) {
+        while !self.has_failed {
+            if self.running.is_empty() {
+                std::future::pending::<()>().await;
+            }
+            self.drain(self.running.len() - 1).await;
+        }
+    }
+
     /// Completes all writes. `invalid` is the line at which the input has failed, with the cause.
     pub(super) async fn finish(&mut self, invalid: Option<(u64, Failure)>) -> Result<Totals> {
         self.flush().await;
