@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use clap::builder::StyledStr;
 use clap::{Arg, Command};
 
-/// Describes `flags` in the help of `definition`, and abbreviates them in that of its commands.
+/// Adds `flags` to the help: in full for `definition`, and briefly for each of its commands.
 pub(crate) fn add_to(definition: Command, flags: &Command) -> Command {
     let mut listed = flags.clone().mut_args(|flag| flag.hide_short_help(false));
     listed = listed.disable_help_flag(true).help_template(
