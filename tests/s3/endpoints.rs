@@ -24,7 +24,7 @@ fn a_self_signed_certificate_is_accepted_only_if_trusted_and_valid_for_the_host(
     let trusting = |file| format!("AWS_CA_BUNDLE={} {list}", it.server.path(file).display());
     it.server.create_certificate("other");
     it.assert_refused(1, &trusting("other.crt"), "not signed by a trusted CA; set AWS_CA_BUNDLE");
-    it.assert_refused(1, &trusting("missing.crt"), "missing.crt is unreadable");
+    it.assert_refused(1, &trusting("missing.crt"), "missing.crt: No such file");
     it.assert_refused(1, &format!("AWS_CA_BUNDLE= {list}"), "set AWS_CA_BUNDLE");
     it.assert_refused(1, &list.replace("localhost", "127.0.0.1"), "not valid for 127.0.0.1");
 }
