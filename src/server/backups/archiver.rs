@@ -228,11 +228,18 @@ async fn resume(job: &Job) -> Result<Option<ArchivedRange>, String> {
         Ok((target.backup_span(timeline)?, target.archived_through(timeline)?))
     });
     let (span, through) = listed.await?;
-    let newest = span.map(|(_, newest)| verified(&newest));
+    let newest = span.as_ref().map(|(_, newest)| verified(newest));
     job.update(|state| state.known.newest = state.known.newest.max(newest));
     let backed_up = newest.map(|newest| newest.index);
-    let last = through.map(|index| index.0).or(backed_up);
+    let start = span.map(|(oldest, newest)| archivable_after(job, oldest, newest.index));
+    let last = through.or(start).map(|index| index.0);
     Ok(last.map(|last| ArchivedRange { last, after: last.min(backed_up.unwrap_or(last)) }))
+}
+
+/// The index after which the archive should be complete, given the oldest and the newest backup.
+/// Entries that have left the WAL can no longer be archived, and the newest backup replaces them.
+pub(super) fn archivable_after(job: &Job, oldest: Index, newest: Index) -> Index {
+    Index(job.service.stats().log_base).max(oldest).min(newest)
 }
 
 /// The summary of a backup that members report to each other.

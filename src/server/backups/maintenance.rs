@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::archiver::{refill, verified};
+use super::archiver::{archivable_after, refill, verified};
 use super::job::Job;
 use crate::backup::{self, Scrub};
 use crate::proto::backup::{ArchivedRange, Retention};
@@ -93,8 +93,7 @@ async fn check(job: &Job, scrub: &mut Scrub) -> Result<(), String> {
         }
         return Ok(());
     };
-    // An earlier gap is already closed, and can no longer be filled.
-    let after = Index(job.service.stats().log_base).max(oldest).min(newest.index);
+    let after = archivable_after(job, oldest, newest.index);
     let (mut progress, backed_up) = (scrub.clone(), newest.index);
     let searched = job.with_target(move |target, timeline| {
         target.scrub(timeline, backed_up.next(), &mut progress)?;

@@ -24,6 +24,7 @@ test_native_and_etcd! {
     the_uploader_merges_old_segments,
     lost_segments_are_uploaded_again_or_replaced_by_a_backup,
     stopping_and_disabling_archive_the_last_writes,
+    the_first_segment_includes_the_writes_before_a_second_backup,
     disabling_fails_while_writes_are_missing_unless_it_is_forced,
     disabling_succeeds_only_if_the_last_write_can_be_restored,
     disabling_archives_the_last_writes_when_it_is_repeated_after_a_crash,
@@ -397,6 +398,19 @@ async fn stopping_and_disabling_archive_the_last_writes(mode: Bootstrap) {
     cluster.client().await.put("key", "disabled").await.unwrap();
     cluster.backup(&["disable"]).await;
     assert_eq!(latest().await.unwrap(), b"disabled");
+}
+
+async fn the_first_segment_includes_the_writes_before_a_second_backup(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    let target = cluster.enable_backups(&[]).await;
+    let revision = client.put("key", "between").await.unwrap().to_string();
+    client.put("key", "backed up").await.unwrap();
+    cluster.backup(&["now"]).await;
+    // The first segment is usually not due yet, so this command uploads it.
+    cluster.backup(&["disable"]).await;
+    let restored = restore_in(mode, &target, &["--revision", &revision]).await.unwrap();
+    assert_eq!(value(&restored, "key").await.unwrap(), b"between");
 }
 
 async fn disabling_fails_while_writes_are_missing_unless_it_is_forced(mode: Bootstrap) {
