@@ -51,8 +51,10 @@ async fn members_that_all_lose_their_files_let_the_operator_save_the_data(mode: 
 
         // This write lasts longer than a member with an intact quorum needs to exit.
         let rejected = cluster.cli(&["put", "later", "value", "--timeout", "8s"]);
-        assert_eq!(rejected.status.code(), Some(3), "{rejected:?}");
+        // The outcome is unknown if the timeout interrupts an attempt.
+        assert!(matches!(rejected.status.code(), Some(3 | 5)), "{rejected:?}");
         assert!(String::from_utf8_lossy(&rejected.stderr).contains(MESSAGE), "{rejected:?}");
+        assert_eq!(cluster.cli(&["get", "later", "--local"]).status.code(), Some(1));
         assert_eq!(cluster.cli(&["get", "key", "--local"]).stdout, b"value");
         succeeds(&cluster, "quicraft snapshot save saved.db");
         let summary = cluster.cli(&["snapshot", "inspect", "saved.db"]).stdout;
