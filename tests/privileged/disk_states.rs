@@ -39,7 +39,7 @@ pub(crate) async fn disks_fill_up(bootstrap: Bootstrap) {
 
     // Simulate another program that takes any space that the WALs free.
     let filler = deployment.keep_full(&[1, 2]);
-    assert_eq!(write(&client, 200).await, Err(Error::NoSpace));
+    assert_eq!(write_while_history_lasts(&client).await, Err(Error::NoSpace));
     let full = [
         "disk_full: 2 disks are full (n2, n3): new data is rejected",
         "behind: n3 … behind and is not catching up: new data is rejected",
@@ -132,6 +132,18 @@ pub(crate) async fn a_follower_has_no_space_for_the_snapshot(bootstrap: Bootstra
 
 /// How long a cluster with three full disks may take to start rejecting all writes.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Repeats the writes that time out while the leader discards history for them, step by step.
+async fn write_while_history_lasts(client: &Client) -> Result<(), Error> {
+    let started = Instant::now();
+    loop {
+        let result = write(client, 200).await;
+        let has_waited = matches!(result, Err(Error::Timeout { may_have_happened: false, .. }));
+        if !has_waited || started.elapsed() > REJECT_TIMEOUT {
+            return result;
+        }
+    }
+}
 
 /// Overwrites the same three keys `puts` times, stopping at the first error.
 async fn write(client: &Client, puts: usize) -> Result<(), Error> {
