@@ -4,6 +4,7 @@
 //! follows them, so an idle cluster uploads nothing. A node that is not the uploader checks that it
 //! could take over.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
@@ -106,15 +107,18 @@ pub(super) async fn flush_and_check(job: &Job) -> Result<(), String> {
         return Err(if is_current { diverged(job, last, applied) } else { OVERLOADED.to_owned() });
     }
     let span = job.with_target(|target, timeline| target.backup_span(timeline)).await?;
-    let (_, newest) = span.ok_or(NO_BACKUP)?;
-    let gaps = job.with_target(move |target, timeline| {
-        target.gaps(timeline, newest.index.next()..=last, &Scrub::default())
-    });
-    if gaps.await?.is_empty() {
-        Ok(())
-    } else {
-        Err("the archive has a gap that no full backup has closed".to_owned())
+    let (oldest, newest) = span.ok_or(NO_BACKUP)?;
+    let gaps_after = |after: Index| {
+        job.with_target(move |target, timeline| {
+            target.gaps(timeline, after.next()..=last, &Scrub::default())
+        })
+    };
+    if !gaps_after(newest.index).await?.is_empty() {
+        return Err("the archive has a gap that no full backup has closed".to_owned());
     }
+    // No periodic check will follow that could fill the gaps between the backups.
+    fill_gaps(job, gaps_after(archivable_after(job, oldest, newest.index)).await?).await;
+    Ok(())
 }
 
 /// Fails an upload that takes longer than `limit`.
@@ -126,8 +130,30 @@ pub(super) async fn with_timeout<T>(
     timeout(limit, upload).await.map_err(timed_out)?
 }
 
+/// Fills gaps from the WAL, the newest first. Records the first one that cannot be filled.
+pub(super) async fn fill_gaps(job: &Job, gaps: Vec<RangeInclusive<Index>>) {
+    for (first, last) in gaps.into_iter().rev().map(RangeInclusive::into_inner) {
+        let Err(error) = refill(job, first.0 - 1, last).await else {
+            tracing::warn!(
+                "the backup archive lacked entries {first} to {last}; uploaded them again"
+            );
+            continue;
+        };
+        job.update(|state| {
+            if state.known.archive.is_some_and(|known| known.after < last.0) {
+                tracing::warn!(
+                    "the backup archive has a gap: entries {first} to {last} are lost, and cannot \
+                     be uploaded again: {error}"
+                );
+            }
+            state.record_archive(ArchivedRange { last: last.0, after: last.0 });
+        });
+        return;
+    }
+}
+
 /// Archives the entries `after + 1..=last` again.
-pub(super) async fn refill(job: &Job, mut after: u64, last: Index) -> Result<(), String> {
+async fn refill(job: &Job, mut after: u64, last: Index) -> Result<(), String> {
     while after < last.0 {
         let batches = read(job, after).await.ok_or(OVERLOADED)?.batches.unwrap_or_default();
         let needed = batches.iter().filter(|batch| batch.first_index() <= last);
@@ -228,11 +254,10 @@ async fn resume(job: &Job) -> Result<Option<ArchivedRange>, String> {
         Ok((target.backup_span(timeline)?, target.archived_through(timeline)?))
     });
     let (span, through) = listed.await?;
-    let newest = span.as_ref().map(|(_, newest)| verified(newest));
+    let newest = span.map(|(_, newest)| verified(&newest));
     job.update(|state| state.known.newest = state.known.newest.max(newest));
     let backed_up = newest.map(|newest| newest.index);
-    let start = span.map(|(oldest, newest)| archivable_after(job, oldest, newest.index));
-    let last = through.or(start).map(|index| index.0);
+    let last = through.map(|index| index.0).or(backed_up);
     Ok(last.map(|last| ArchivedRange { last, after: last.min(backed_up.unwrap_or(last)) }))
 }
 

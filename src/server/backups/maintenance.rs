@@ -4,16 +4,16 @@
 //! from its WAL, or else reports a gap, which makes a full backup due. It also prunes and merges.
 //! One task does all of this, so that it does not take its own deletions for losses.
 
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::archiver::{archivable_after, refill, verified};
+use super::archiver::{archivable_after, fill_gaps, verified};
 use super::job::Job;
 use crate::backup::{self, Scrub};
-use crate::proto::backup::{ArchivedRange, Retention};
+use crate::proto::backup::Retention;
 use crate::raft::Index;
 use crate::server::activity::wall_clock_ms;
 
@@ -101,31 +101,8 @@ async fn check(job: &Job, scrub: &mut Scrub) -> Result<(), String> {
     });
     let gaps;
     (gaps, *scrub) = searched.await?;
-    for gap in gaps.into_iter().rev() {
-        if !repair(job, gap).await {
-            break;
-        }
-    }
+    fill_gaps(job, gaps).await;
     Ok(())
-}
-
-/// Fills a gap from the WAL, or else records it. Returns whether the gap is filled.
-async fn repair(job: &Job, gap: RangeInclusive<Index>) -> bool {
-    let (first, last) = gap.into_inner();
-    let Err(error) = refill(job, first.0 - 1, last).await else {
-        tracing::warn!("the backup archive lacked entries {first} to {last}; uploaded them again");
-        return true;
-    };
-    job.update(|state| {
-        if state.known.archive.is_some_and(|known| known.after < last.0) {
-            tracing::warn!(
-                "the backup archive has a gap: entries {first} to {last} are lost, and cannot be \
-                 uploaded again: {error}"
-            );
-        }
-        state.record_archive(ArchivedRange { last: last.0, after: last.0 });
-    });
-    false
 }
 
 /// Deletes expired backups, and a limited number of segments. Continues if more may remain.

@@ -24,7 +24,8 @@ test_native_and_etcd! {
     the_uploader_merges_old_segments,
     lost_segments_are_uploaded_again_or_replaced_by_a_backup,
     stopping_and_disabling_archive_the_last_writes,
-    the_first_segment_includes_the_writes_before_a_second_backup,
+    disabling_archives_the_writes_before_a_second_backup,
+    disabling_fills_a_gap_between_two_backups,
     disabling_fails_while_writes_are_missing_unless_it_is_forced,
     disabling_succeeds_only_if_the_last_write_can_be_restored,
     disabling_archives_the_last_writes_when_it_is_repeated_after_a_crash,
@@ -400,7 +401,7 @@ async fn stopping_and_disabling_archive_the_last_writes(mode: Bootstrap) {
     assert_eq!(latest().await.unwrap(), b"disabled");
 }
 
-async fn the_first_segment_includes_the_writes_before_a_second_backup(mode: Bootstrap) {
+async fn disabling_archives_the_writes_before_a_second_backup(mode: Bootstrap) {
     let cluster = Cluster::builder().mode(mode).start().await;
     let client = cluster.client().await;
     let target = cluster.enable_backups(&[]).await;
@@ -408,6 +409,24 @@ async fn the_first_segment_includes_the_writes_before_a_second_backup(mode: Boot
     client.put("key", "backed up").await.unwrap();
     cluster.backup(&["now"]).await;
     // The first segment is usually not due yet, so this command uploads it.
+    cluster.backup(&["disable"]).await;
+    let restored = restore_in(mode, &target, &["--revision", &revision]).await.unwrap();
+    assert_eq!(value(&restored, "key").await.unwrap(), b"between");
+}
+
+async fn disabling_fills_a_gap_between_two_backups(mode: Bootstrap) {
+    let cluster = Cluster::builder().mode(mode).start().await;
+    let client = cluster.client().await;
+    let target = cluster.enable_backups(&[]).await;
+    let revision = client.put("key", "between").await.unwrap().to_string();
+    client.put("key", "backed up").await.unwrap();
+    cluster.until_archived().await;
+    let lost = with_suffix(&target, "seg");
+    cluster.backup(&["now"]).await;
+    client.put("key", "last").await.unwrap();
+    cluster.until_archived().await;
+
+    lost.iter().for_each(|path| fs::remove_file(path).unwrap());
     cluster.backup(&["disable"]).await;
     let restored = restore_in(mode, &target, &["--revision", &revision]).await.unwrap();
     assert_eq!(value(&restored, "key").await.unwrap(), b"between");
@@ -487,8 +506,15 @@ async fn disabling_archives_the_last_writes_when_it_is_repeated_after_a_crash(mo
     assert!(s3.keys().iter().any(has_last), "{:?}", s3.keys());
 }
 
-/// A cluster whose archive has 50 writes of a copy of its node. Also returns the target.
-async fn behind_its_archive(mode: Bootstrap) -> (Cluster, String) {
+/// The objects in which a target has some writes.
+#[derive(Clone, Copy, PartialEq)]
+enum KeptIn {
+    Segments,
+    FullBackup,
+}
+
+/// A cluster whose target has 50 writes of a copy of its node. Also returns the target.
+async fn behind_its_target(mode: Bootstrap, kept_in: KeptIn) -> (Cluster, String) {
     let mut cluster = Cluster::builder().mode(mode).start().await;
     let target = cluster.enable_backups(&[]).await;
     cluster.term(0).await;
@@ -500,7 +526,13 @@ async fn behind_its_archive(mode: Bootstrap) -> (Cluster, String) {
         client.put("key", "only in the target").await.unwrap();
     }
     cluster.until_archived().await;
+    if kept_in == KeptIn::FullBackup {
+        cluster.backup(&["now"]).await;
+    }
     cluster.term(0).await;
+    if kept_in == KeptIn::FullBackup {
+        with_suffix(&target, "seg").iter().for_each(|path| fs::remove_file(path).unwrap());
+    }
 
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&copy, &data).unwrap();
@@ -510,7 +542,7 @@ async fn behind_its_archive(mode: Bootstrap) -> (Cluster, String) {
 }
 
 async fn a_cluster_that_passes_its_copy_in_the_archive_takes_a_full_backup(mode: Bootstrap) {
-    let (cluster, target) = behind_its_archive(mode).await;
+    let (cluster, target) = behind_its_target(mode, KeptIn::Segments).await;
     let before = cluster.until_backups("an error", |it| it["errors"][0].is_string()).await;
     let client = cluster.client().await;
     for _ in 0..100 {
@@ -523,10 +555,12 @@ async fn a_cluster_that_passes_its_copy_in_the_archive_takes_a_full_backup(mode:
 }
 
 async fn disabling_reports_a_target_that_is_ahead_of_the_cluster(mode: Bootstrap) {
-    let (cluster, _) = behind_its_archive(mode).await;
-    let output = cluster.cli(&["backup", "disable"]);
-    assert_eq!(output.status.code(), Some(4), "{output:?}");
-    assert!(printed(&output).contains("old copies"), "{output:?}");
+    for kept_in in [KeptIn::Segments, KeptIn::FullBackup] {
+        let (cluster, _) = behind_its_target(mode, kept_in).await;
+        let output = cluster.cli(&["backup", "disable"]);
+        assert_eq!(output.status.code(), Some(4), "{output:?}");
+        assert!(printed(&output).contains("old copies"), "{output:?}");
+    }
 }
 
 async fn a_time_from_the_history_means_the_same_in_a_restore_and_in_undelete(mode: Bootstrap) {
