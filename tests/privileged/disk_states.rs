@@ -138,7 +138,7 @@ async fn write_while_history_lasts(client: &Client) -> Result<(), Error> {
     let started = Instant::now();
     loop {
         let result = write(client, 200).await;
-        let has_waited = matches!(result, Err(Error::Timeout { may_have_happened: false, .. }));
+        let has_waited = matches!(result, Err(Error::Timeout { .. }));
         if !has_waited || started.elapsed() > REJECT_TIMEOUT {
             return result;
         }
