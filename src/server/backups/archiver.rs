@@ -113,12 +113,13 @@ pub(super) async fn flush_and_check(job: &Job) -> Result<(), String> {
             target.gaps(timeline, after.next()..=last, &Scrub::default())
         })
     };
-    if !gaps_after(newest.index).await?.is_empty() {
-        return Err("the archive has a gap that no full backup has closed".to_owned());
-    }
-    // No periodic check will follow that could fill the gaps between the backups.
+    // No periodic check will follow, so this is the last chance to fill a gap.
     fill_gaps(job, gaps_after(archivable_after(job, oldest, newest.index)).await?).await;
-    Ok(())
+    if gaps_after(newest.index).await?.is_empty() {
+        Ok(())
+    } else {
+        Err("the archive has a gap that no full backup has closed".to_owned())
+    }
 }
 
 /// Fails an upload that takes longer than `limit`.

@@ -470,9 +470,9 @@ async fn disabling_succeeds_only_if_the_last_write_can_be_restored(mode: Bootstr
         client.put("key", "last").await.unwrap();
         cluster.until_archived().await;
         earlier.iter().for_each(|path| fs::remove_file(path).unwrap());
-        // The uploader may replace the lost objects in time.
+        // The command replaces lost segments, and the uploader may replace a lost backup in time.
         let output = cluster.cli(&["backup", "disable"]);
-        if output.status.code() != Some(4) {
+        if lost == "seg" || output.status.code() != Some(4) {
             assert!(output.status.success(), "{output:?}");
             let restored = restore_in(mode, &target, &[]).await.unwrap();
             assert_eq!(value(&restored, "key").await.unwrap(), b"last");
