@@ -90,17 +90,23 @@ fn client_warnings(metadata: &ClusterMetadata) -> BTreeSet<String> {
         let role = record.role.as_ref().and_then(|role| role.parse().ok());
         let Some(role @ (Role::ReadOnly | Role::ReadWrite)) = role else { continue };
         let name = text::sanitize_line(record.client());
+        let is_backup_job = backup_jobs.contains(record.client());
         if record.common_name.is_none() && metadata.was_open_to(&record.name) {
+            let condition = if is_backup_job {
+                "If it does more than take backups, replace the backup job's certificate, and then"
+            } else {
+                "If it uses these ports, first"
+            };
             warnings.insert(format!(
                 "after the upgrade, the certificate of {name} can access no keys on the native and \
-                 HTTP ports, because its etcd user has no permissions. If it uses these ports, \
-                 first run `quicraft client grant {name} --prefix PREFIX`"
+                 HTTP ports, because its etcd user has no permissions. {condition} run \
+                 `quicraft client grant {name} --prefix PREFIX`"
             ));
         }
-        if backup_jobs.contains(record.client()) {
+        if is_backup_job {
             let advice = match record.common_name {
                 Some(_) => "Run `quicraft backup enable TARGET`, or set etcd_role to admin",
-                None => "Issue another with `quicraft cert client NAME --role backup`",
+                None => "Replace it as `quicraft manual changelog` describes",
             };
             warnings.insert(format!(
                 "{name} has taken backups, which its {role} certificate cannot do after the \

@@ -100,6 +100,38 @@ async fn below_the_floor_an_upgraded_follower_accepts_no_write_until_it_is_the_l
     assert!(client.get("rejected").await.unwrap().is_none());
 }
 
+#[tokio::test]
+async fn a_backup_job_that_follows_the_upgrade_steps_works_throughout() {
+    let run = |cluster: &Cluster, line: &str| {
+        let output = cluster.cli(&line.split(' ').collect::<Vec<_>>());
+        assert!(output.status.success(), "{line}: {output:?}");
+    };
+    let mut cluster = Cluster::builder().size(3).binary(previous_binary()).start().await;
+    run(&cluster, "cert client job --role readonly");
+    run(&cluster, "snapshot save old.snap --name job");
+
+    cluster.binary = binary().into();
+    let warning = "job has taken backups, which its readonly certificate cannot do";
+    until(warning, async || {
+        let checked = cluster.node_command(0).arg("--check").output().unwrap();
+        String::from_utf8(checked.stderr).unwrap().contains(warning).then_some(())
+    })
+    .await;
+    run(&cluster, "cert client job-upgrade --role admin --days 7");
+    for node in 0..3 {
+        run(&cluster, &format!("snapshot save before-{node}.snap --name job-upgrade"));
+        assert!(cluster.term(node).await.success());
+        cluster.spawn(node);
+        until_healthy(&cluster).await;
+    }
+
+    until_level(&mut cluster, Levels::OWN.highest).await;
+    run(&cluster, "snapshot save upgraded.snap --name job-upgrade");
+    run(&cluster, "cert client job --role backup --overwrite");
+    run(&cluster, "cert revoke job-upgrade");
+    run(&cluster, "snapshot save final.snap --name job");
+}
+
 async fn upgrade(bootstrap: Bootstrap) {
     let (mut cluster, etcd) = start_previous_release(bootstrap).await;
     let supported = cluster.statuses().await[0].level_supported;
