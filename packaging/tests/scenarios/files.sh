@@ -7,7 +7,8 @@ enroll() { bash -ec "$(client token client app | grep -o 'quicraft login.*') --c
 
 rotate_ca() {
   eventually bash -ec "$(manual 'quicraft ca add')"
-  for line in 1 2; do eventually bash -ec "$(manual 'quicraft ca use --now' | sed -n ${line}p)"; done
+  eventually bash -ec "$(manual 'quicraft ca use --now')"
+  eventually bash -ec "$(manual 'quicraft cert renew')"
   eventually bash -ec "$(manual 'quicraft ca drop --now')"
 }
 

@@ -12,9 +12,8 @@ as_service_user() { sed 's/^quicraft /sudo -u quicraft &/'; }
 
 rotate_ca() {
   eventually on 1 "$(manual 'quicraft ca add' | as_service_user)"
-  for line in 1 2; do
-    eventually on 1 "$(manual 'quicraft ca use --now' | sed -n ${line}p | as_service_user)"
-  done
+  eventually on 1 "$(manual 'quicraft ca use --now' | as_service_user)"
+  eventually on 1 "$(manual 'quicraft cert renew' | as_service_user)"
   eventually on 1 "$(manual 'quicraft ca drop --now' | as_service_user)"
 }
 
