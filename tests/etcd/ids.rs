@@ -1,4 +1,4 @@
-//! The cluster and member IDs of `quicraft etcd`.
+//! The cluster, member and lease IDs of `quicraft etcd`.
 
 use harness::drop_in::DropIn;
 use harness::{binary, until};
@@ -28,4 +28,19 @@ async fn a_joining_member_gets_the_ids_of_the_bootstrap_and_keeps_them_when_it_i
     second.flags.push("--force-new-cluster".to_owned());
     second.start(binary());
     assert_eq!(second.ids().await, expected(2));
+}
+
+#[tokio::test]
+async fn leases_with_one_ttl_have_ascending_ids_and_are_listed_in_that_order() {
+    let mut member = DropIn::new("n1");
+    member.start(binary());
+    let id = |lease: &serde_json::Value| lease["ID"].as_str().unwrap().parse::<i64>().unwrap();
+    let mut granted = Vec::new();
+    for _ in 0..20 {
+        granted.push(id(&member.call("lease/grant", json!({"TTL": 600})).await));
+    }
+
+    assert!(granted.is_sorted(), "{granted:?}");
+    let listed: Vec<i64> = member.list("lease/leases", "leases").await.iter().map(id).collect();
+    assert_eq!(listed, granted);
 }

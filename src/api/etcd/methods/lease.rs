@@ -3,6 +3,8 @@
 //! Revoking a lease deletes its keys, so a user needs write permission for all of them. The same
 //! applies to renewing the lease or attaching a key to it. The leader checks that for every client.
 
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,7 +26,7 @@ use crate::proto::usage::Load;
 use crate::random;
 use crate::server::{Reservation, retry_until};
 
-/// Grants a lease, with a random ID if the client supplies none.
+/// Grants a lease, with a new ID if the client supplies none.
 pub(crate) async fn grant(
     call: Call,
     request: pb::LeaseGrantRequest,
@@ -34,7 +36,7 @@ pub(crate) async fn grant(
         return Err(errors::LEASE_TTL.into());
     }
     loop {
-        let id = if request.id == 0 { random_id() } else { request.id };
+        let id = if request.id == 0 { next_id() } else { request.id };
         let op = Op::GrantLease { id: LeaseId(id as u64), ttl_s };
         let catch_up = || async { Ok(call.catch_up_all().await.map_err(|_| errors::TIMED_OUT)?) };
         match call.with_catch_up(call.apply(&op), catch_up).await? {
@@ -147,9 +149,15 @@ pub(crate) async fn all(call: &Call) -> Result<Vec<LeaseInfo>> {
     Ok(all)
 }
 
-/// Generates a random lease ID that is positive as an `i64`.
-fn random_id() -> i64 {
-    (random::number().cast_signed() & i64::MAX).max(1)
+/// Generates a lease ID that is positive as an `i64`. IDs ascend by random steps, so that leases
+/// which expire in the same millisecond are listed in the order of their grants, as in etcd.
+fn next_id() -> i64 {
+    static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| AtomicU64::new(random::number()));
+    /// With this bit, every ID has 16 hex digits.
+    const HIGHEST_BIT: i64 = 1 << 62;
+
+    let step = (random::number() >> 32) + 1;
+    (NEXT.fetch_add(step, Ordering::Relaxed).cast_signed() & i64::MAX) | HIGHEST_BIT
 }
 
 /// Responds to each keep-alive in order. An unknown lease gets a TTL of 0 rather than an error.
