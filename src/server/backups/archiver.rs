@@ -114,7 +114,10 @@ pub(super) async fn flush_and_check(job: &Job) -> Result<(), String> {
         })
     };
     // No periodic check will follow, so this is the last chance to fill a gap.
-    fill_gaps(job, gaps_after(archivable_after(job, oldest, newest.index)).await?).await;
+    let fillable = gaps_after(archivable_after(job, oldest, newest.index)).await?;
+    if timeout(FILL_TIMEOUT, fill_gaps(job, fillable)).await.is_err() {
+        tracing::warn!("the gaps in the backup archive could not all be filled in time");
+    }
     if gaps_after(newest.index).await?.is_empty() {
         Ok(())
     } else {
@@ -364,6 +367,8 @@ const POLL: Duration = Duration::from_millis(100);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a node may take to catch up with the leader before another member takes over.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Limits the filling of gaps, so that old gaps cannot make the whole final upload time out.
+const FILL_TIMEOUT: Duration = Duration::from_secs(30);
 const NO_BACKUP: &str = "the target has no full backup";
 const OVERLOADED: &str = "the node is overloaded";
 const SEGMENT_BYTES_MAX: usize = 8 << 20;
