@@ -93,7 +93,8 @@ fn client_warnings(metadata: &ClusterMetadata) -> BTreeSet<String> {
         let is_backup_job = backup_jobs.contains(record.client());
         if record.common_name.is_none() && metadata.was_open_to(&record.name) {
             let condition = if is_backup_job {
-                "If it does more than take backups, replace the backup job's certificate, and then"
+                "If this client does more than take backups, first give its backup job a separate \
+                 certificate, and then"
             } else {
                 "If it uses these ports, first"
             };
