@@ -164,6 +164,7 @@ struct Client {
     from: Revision,
     /// The index of the first change in the history that has not been checked yet.
     next: usize,
+    /// The last revision that the watcher has reported completely.
     until: Revision,
     /// Whether the watcher is caught up and has not been notified since.
     is_waiting: bool,
@@ -242,7 +243,7 @@ impl Client {
             assert_eq!(missing, None, "missing up to {}", batch.until);
         }
         (self.is_waiting, self.is_fragment) = (!batch.more, batch.is_fragment);
-        self.until = self.until.max(batch.until);
+        self.until = self.until.max(Revision(batch.until.0 - u64::from(batch.is_fragment)));
         true
     }
 }
