@@ -10,6 +10,7 @@ use quicraft::node::{Node, RequestBody, Retention};
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op, Outcome, Revision};
 use quicraft::proto::lease::{LeaseFate, LeaseId, LeaseRequest};
+use quicraft::proto::limits::ONCE_RETENTION_MS;
 use quicraft::proto::range::KeyRange;
 use quicraft::proto::report::UndoObstacle;
 use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
@@ -117,8 +118,15 @@ impl Model {
 
     fn overwrite_page(&mut self) {
         let first = self.rng.index(self.rows.len());
-        let keys = self.rows.keys().skip(first).take(self.page_keys()).cloned().collect();
-        self.put_random(keys).expect("the history can make room for an overwrite");
+        let keys = Vec::from_iter(self.rows.keys().skip(first).take(self.page_keys()).cloned());
+        if self.put_random(keys.clone()).is_ok() {
+            return;
+        }
+        // The cached outcomes of recent writes can fill the rest of a store, until they expire.
+        assert_eq!(self.leader().stats().discardable_bytes, 0, "the history can make room");
+        self.cluster.now_ms += 2 * ONCE_RETENTION_MS;
+        self.cluster.run(50);
+        self.put_random(keys).expect("the expired outcomes have made room");
     }
 
     fn delete_group(&mut self, group: usize) -> Option<Delete> {
