@@ -58,7 +58,12 @@ impl Target {
         assert!(content.len() as u64 <= SEGMENT_BYTES_MAX, "segment of {} bytes", content.len());
         let (first, last) = (segment.first_index(), segment.last_index());
         let name = SegmentName { first, last, nonce: nonce(), is_pack: false };
-        self.put_verified(&name.key(timeline), &content)
+        self.put_verified(&name.key(timeline), &content).inspect_err(|error| {
+            // If the target denies deletes, the object remains, and its name would hide the gap.
+            if error.is_lost() {
+                let _ = self.verify_or_mark(timeline, name);
+            }
+        })
     }
 
     /// The last entry of the newest intact segment, after which archiving continues.

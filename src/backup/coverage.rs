@@ -106,21 +106,29 @@ impl Target {
             scrub.debt_bytes += stored.bytes.max(SCRUB_STEP_BYTES / SCRUB_STEP_OBJECTS);
             scrub.next = stored.name.last.next();
             scrub.unusable.retain(|name| *name != stored.name);
-            match self.verify_object(timeline, stored.name) {
-                Err(error) if error.affects_one_object() => {
-                    scrub.unusable.push(stored.name);
-                    if let Error::Corrupt { reason, .. } = error {
-                        // The mark makes pruning retain the backup that closes the gap. It may
-                        // exist already, and the next pass repeats a failed write.
-                        let key = stored.name.key(timeline) + CORRUPT_SUFFIX;
-                        let _ = self.backend.put(&key, reason.into());
-                    }
-                }
+            match self.verify_or_mark(timeline, stored.name) {
+                Err(error) if error.affects_one_object() => scrub.unusable.push(stored.name),
                 verified => verified?,
             }
         }
         scrub.next = from;
         Ok(())
+    }
+
+    /// Verifies an object, and marks a corrupt one as a gap. Pruning then retains the backup that
+    /// closes the gap.
+    pub(super) fn verify_or_mark(
+        &self,
+        timeline: &Timeline,
+        name: SegmentName,
+    ) -> Result<(), Error> {
+        self.verify_object(timeline, name).inspect_err(|error| {
+            if let Error::Corrupt { reason, .. } = error {
+                // The mark may exist already, and the next scrub repeats a failed write.
+                let key = name.key(timeline) + CORRUPT_SUFFIX;
+                let _ = self.backend.put(&key, reason.clone().into());
+            }
+        })
     }
 
     fn ranges_without(

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use harness::s3::{ACCESS_KEY, FakeS3, Fault};
 use quicraft::backup::{
-    Error, Location, Options, Phase, Progress, RecoveryTarget, Retention, Target,
+    Error, Location, Options, Phase, Progress, RecoveryTarget, Retention, Scrub, Target,
 };
 use quicraft::proto::command::{Op, Revision};
 use quicraft::raft::Index;
@@ -120,6 +120,25 @@ fn truncated_uploads_do_not_count() {
     assert_contains(cluster.back_up(&target).unwrap_err(), "is corrupt: its size is");
     assert_contains(cluster.archive(&target).unwrap_err(), "did not store what was written");
     assert_eq!(s3.keys(), before);
+}
+
+#[test]
+fn a_truncated_segment_that_cannot_be_deleted_is_a_gap() {
+    let (s3, target, mut cluster) = bucket();
+    let first = cluster.index() + 1;
+    cluster.put_some(3);
+    let entries = Index(first)..=Index(cluster.index());
+    let timeline = cluster.timeline.clone();
+    let gaps = || target.gaps(&timeline, entries.clone(), &Scrub::default()).unwrap();
+
+    s3.set_fault(Fault::TruncateUploadsAndDenyDeletes);
+    assert_contains(cluster.archive(&target).unwrap_err(), "did not store what was written");
+    assert_eq!(gaps(), std::slice::from_ref(&entries));
+
+    s3.set_fault(Fault::DenyDeletes);
+    cluster.archive(&target).unwrap();
+    assert_eq!(gaps(), []);
+    cluster.assert_recoverable(&target);
 }
 
 #[test]

@@ -29,6 +29,7 @@ pub enum Fault {
     /// The connection is closed in the middle of every object's body.
     TruncateDownloads,
     DenyDeletes,
+    TruncateUploadsAndDenyDeletes,
     /// Every upload exceeds the bucket's quota.
     Full,
     /// After the first `after` requests, `times` requests get this response.
@@ -275,11 +276,12 @@ impl State {
             return error(404, "NoSuchBucket");
         };
         let key = key.trim_start_matches('/').to_owned();
-        if self.fault == Fault::TruncateUploads {
+        let has = |fault| [fault, Fault::TruncateUploadsAndDenyDeletes].contains(&self.fault);
+        if has(Fault::TruncateUploads) {
             request.body.truncate(request.body.len() / 2);
         }
         match (request.method.as_str(), request.query.get("uploadId").cloned()) {
-            ("DELETE", _) if self.fault == Fault::DenyDeletes => error(403, "AccessDenied"),
+            ("DELETE", _) if has(Fault::DenyDeletes) => error(403, "AccessDenied"),
             ("PUT", _) if self.fault == Fault::Full => error(400, "QuotaExceeded"),
             // As in a bucket with Object Lock.
             ("PUT", _) if !request.headers.contains_key("x-amz-checksum-sha256") => {
