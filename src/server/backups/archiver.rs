@@ -114,15 +114,15 @@ pub(super) async fn flush_and_check(job: &Job) -> Result<(), String> {
         })
     };
     // No periodic check will follow, so this is the last chance to fill a gap.
-    let fillable = gaps_after(archivable_after(job, oldest, newest.index)).await?;
-    if timeout(FILL_TIMEOUT, fill_gaps(job, fillable)).await.is_err() {
+    fill_gaps(job, gaps_after(newest.index).await?).await;
+    if !gaps_after(newest.index).await?.is_empty() {
+        return Err("the archive has a gap that no full backup has closed".to_owned());
+    }
+    let older = gaps_after(archivable_after(job, oldest, newest.index)).await?;
+    if timeout(FILL_TIMEOUT, fill_gaps(job, older)).await.is_err() {
         tracing::warn!("the gaps in the backup archive could not all be filled in time");
     }
-    if gaps_after(newest.index).await?.is_empty() {
-        Ok(())
-    } else {
-        Err("the archive has a gap that no full backup has closed".to_owned())
-    }
+    Ok(())
 }
 
 /// Fails an upload that takes longer than `limit`.
@@ -367,7 +367,7 @@ const POLL: Duration = Duration::from_millis(100);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a node may take to catch up with the leader before another member takes over.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Limits the filling of gaps, so that old gaps cannot make the whole final upload time out.
+/// Limits the filling of gaps before the newest backup, so that the final upload does not time out.
 const FILL_TIMEOUT: Duration = Duration::from_secs(30);
 const NO_BACKUP: &str = "the target has no full backup";
 const OVERLOADED: &str = "the node is overloaded";
