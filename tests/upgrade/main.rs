@@ -127,9 +127,10 @@ async fn a_backup_job_that_follows_the_upgrade_steps_works_throughout() {
 
     until_level(&mut cluster, Levels::OWN.highest).await;
     run(&cluster, "snapshot save upgraded.snap --name job-upgrade");
-    run(&cluster, "cert client job --role backup --overwrite");
+    run(&cluster, "cert client job-backup --role backup");
     run(&cluster, "cert revoke job-upgrade");
-    run(&cluster, "snapshot save final.snap --name job");
+    run(&cluster, "cert revoke job");
+    run(&cluster, "snapshot save final.snap --name job-backup");
 }
 
 async fn upgrade(bootstrap: Bootstrap) {
