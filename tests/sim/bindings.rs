@@ -11,7 +11,6 @@ use quicraft::raft::{
 };
 
 use crate::commit_recovery::CommitBounds;
-use crate::images::Images;
 use crate::oracle::Violation;
 use crate::wire::host_index;
 use crate::world::{TICK_US, World};
@@ -95,7 +94,7 @@ impl World {
         (host.disk, host.commit_bounds) = (MemDisk::new(), CommitBounds::default());
         host.directory += 1;
         host.is_joining = false;
-        host.images = Images::default();
+        host.images.on_wipe();
         host.other_bootstrap = None;
         (host.was_wiped, host.is_misconfigured, host.is_superseded) = (true, false, false);
         (host.is_corrupt, host.has_bad_snapshot) = (false, false);

@@ -33,12 +33,18 @@ pub(crate) struct Images {
     older: Option<(MemDisk, Vote)>,
     /// The node's term, vote and last index when it stopped.
     stopped_at: Option<(Vote, Index)>,
+    was_restored: bool,
     pub(crate) clone: Option<Box<RunningClone>>,
 }
 
 impl Images {
     pub(crate) fn on_stop(&mut self, node: &Node) {
         self.stopped_at = Some((vote(node), node.core().last_index()));
+    }
+
+    /// Discards the images of a wiped host. A leader may still report its earlier rollback.
+    pub(crate) fn on_wipe(&mut self) {
+        *self = Images { was_restored: self.was_restored, ..Images::default() };
     }
 }
 
@@ -205,14 +211,13 @@ impl World {
         let host = &mut self.hosts[node];
         (host.disk, _) = host.images.older.take().expect("checked above");
         host.commit_bounds = CommitBounds::default();
-        host.was_wiped = true;
+        (host.was_wiped, host.images.was_restored) = (true, true);
     }
 
     /// Stops a node that a leader has found to have lost entries, until it is replaced.
     pub(crate) fn stop_outdated(&mut self, node: usize) -> Result<(), Violation> {
         let host = &self.hosts[node];
-        // A wiped node has lost entries too, and gets this message if it was rolled back before.
-        if !host.was_wiped && !host.is_corrupt {
+        if !host.images.was_restored && !host.is_corrupt {
             return Err(format!("n{} must rejoin, but has lost nothing", node + 1));
         }
         self.coverage.count("image: lost entries detected");
