@@ -106,23 +106,36 @@ pub(super) async fn flush_and_check(job: &Job) -> Result<(), String> {
     if last > applied {
         return Err(if is_current { diverged(job, last, applied) } else { OVERLOADED.to_owned() });
     }
+    let (_, newest) = backup_span(job).await?;
+    // No periodic check will follow, so this is the last chance to fill a gap.
+    fill_gaps(job, gaps(job, newest.next()..=last).await?).await;
+    if gaps(job, newest.next()..=last).await?.is_empty() {
+        Ok(())
+    } else {
+        Err("the archive has a gap that no full backup has closed".to_owned())
+    }
+}
+
+/// Fills the gaps before the newest backup, which a restore of the latest state does not need.
+pub(super) async fn fill_closed_gaps(job: &Job) -> Result<(), String> {
+    let (oldest, newest) = backup_span(job).await?;
+    let after = archivable_after(job, oldest, newest);
+    fill_gaps(job, gaps(job, after.next()..=newest).await?).await;
+    Ok(())
+}
+
+/// The indexes of the oldest and the newest backup.
+async fn backup_span(job: &Job) -> Result<(Index, Index), String> {
     let span = job.with_target(|target, timeline| target.backup_span(timeline)).await?;
     let (oldest, newest) = span.ok_or(NO_BACKUP)?;
-    let gaps_after = |after: Index| {
-        job.with_target(move |target, timeline| {
-            target.gaps(timeline, after.next()..=last, &Scrub::default())
-        })
-    };
-    // No periodic check will follow, so this is the last chance to fill a gap.
-    fill_gaps(job, gaps_after(newest.index).await?).await;
-    if !gaps_after(newest.index).await?.is_empty() {
-        return Err("the archive has a gap that no full backup has closed".to_owned());
-    }
-    let older = gaps_after(archivable_after(job, oldest, newest.index)).await?;
-    if timeout(FILL_TIMEOUT, fill_gaps(job, older)).await.is_err() {
-        tracing::warn!("the gaps in the backup archive could not all be filled in time");
-    }
-    Ok(())
+    Ok((oldest, newest.index))
+}
+
+async fn gaps(
+    job: &Job,
+    entries: RangeInclusive<Index>,
+) -> Result<Vec<RangeInclusive<Index>>, String> {
+    job.with_target(move |target, timeline| target.gaps(timeline, entries, &Scrub::default())).await
 }
 
 /// Fails an upload that takes longer than `limit`.
@@ -367,8 +380,6 @@ const POLL: Duration = Duration::from_millis(100);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a node may take to catch up with the leader before another member takes over.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Limits the filling of gaps before the newest backup, so that the final upload does not time out.
-const FILL_TIMEOUT: Duration = Duration::from_secs(30);
 const NO_BACKUP: &str = "the target has no full backup";
 const OVERLOADED: &str = "the node is overloaded";
 const SEGMENT_BYTES_MAX: usize = 8 << 20;

@@ -148,13 +148,17 @@ async fn stop_schedule(
 /// in progress.
 async fn complete_archive(job: &Job) -> Result<(), String> {
     let deadline = Instant::now() + FLUSH_RETRY_PERIOD;
-    loop {
-        let result = archiver::with_timeout(FLUSH_TIMEOUT, archiver::flush_and_check(job)).await;
-        if result.is_ok() || Instant::now() >= deadline {
-            return result;
+    while let Err(why) = archiver::with_timeout(FLUSH_TIMEOUT, archiver::flush_and_check(job)).await
+    {
+        if Instant::now() >= deadline {
+            return Err(why);
         }
         sleep(super::EXCHANGE_INTERVAL).await;
     }
+    if let Err(why) = archiver::with_timeout(FILL_TIMEOUT, archiver::fill_closed_gaps(job)).await {
+        tracing::warn!("cannot fill the gaps before the newest backup: {why}");
+    }
+    Ok(())
 }
 
 async fn set_schedule(
@@ -204,3 +208,4 @@ fn options() -> Options {
 const TIMEOUT: Duration = Duration::from_secs(5);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 const FLUSH_RETRY_PERIOD: Duration = Duration::from_secs(10);
+const FILL_TIMEOUT: Duration = Duration::from_secs(30);
